@@ -11,6 +11,8 @@
 //! A read is answered if the newest version is old enough for it and no lock is there. That says all there is to say at its timestamp:
 //! whoever commits below it later would have a lock by now, here or among the writes in flight, which a read looks at before.
 
+mod piece;
+
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::sync::Arc;
@@ -23,21 +25,17 @@ use parking_lot::{Mutex, RwLock};
 use rutile_proto::ids::Timestamp;
 use smallvec::SmallVec;
 
-use super::key::{append_ts, split_ts};
+use self::piece::Piece;
+use super::Result;
+use super::key::split_ts;
 use super::pair::Arena;
 use super::point_getter::Version;
-use super::reader::load_long_value;
 use super::write::{Write, WriteRef, WriteType};
-use super::{Result, STEPS_BEFORE_SEEK_MAX};
-use crate::engine::{Cf, IterOptions};
-use crate::raftstore::{RecordWatch, RegionIterator, RegionSnapshot};
+use crate::engine::Cf;
+use crate::raftstore::{RecordWatch, RegionSnapshot};
 
-/// A piece that is read in has so many keys,
-const FILL_KEYS_MAX: usize = 512;
-/// or so many bytes.
+/// A piece that is read in has so many bytes.
 const FILL_BYTES_MAX: usize = 512 << 10;
-/// Longer values stay in the engine.
-const VALUE_LEN_MAX: usize = 4 << 10;
 /// What an entry takes beside its key and value.
 const ENTRY_BYTES: usize = 160;
 /// New keys of one batch that are taken in.
@@ -174,15 +172,6 @@ impl Drop for Filling<'_> {
     }
 }
 
-/// Keys with what is known of them, as they are read in.
-struct Piece {
-    entries: Vec<(CacheKey, Entry)>,
-    /// Where it ends.
-    to: Vec<u8>,
-    ends_region: bool,
-    removed_at: Timestamp,
-}
-
 impl VersionCaches {
     /// Keeps so many bytes at most; nothing at first.
     pub fn set_bytes_max(&self, bytes: usize) {
@@ -276,6 +265,10 @@ impl Entry {
 
     fn take(&mut self, change: Change) {
         self.busy = self.busy.saturating_sub(1);
+        if matches!(self.known, Known::Nothing) {
+            // Whether it is locked may not be known either: it has to be read in again.
+            return;
+        }
         match change {
             Change::Locked(locked) => self.locked = locked,
             Change::Version { commit_ts, start_ts, has_mark, known } if commit_ts >= self.commit_ts => {
@@ -488,7 +481,7 @@ impl VersionCache {
 impl Filling<'_> {
     /// Reads the piece from a snapshot.
     pub fn read(self, snapshot: &RegionSnapshot) -> Result<()> {
-        let piece = read_piece(snapshot, &self.from, &self.to)?;
+        let piece = Piece::read(snapshot, &self.from, &self.to)?;
         self.cache.put(piece, &self.from, self.generation);
         Ok(())
     }
@@ -497,111 +490,6 @@ impl Filling<'_> {
 /// The first place behind a key: no key is there.
 fn behind(key: &[u8]) -> Vec<u8> {
     [key, &[0]].concat()
-}
-
-fn read_piece(snapshot: &RegionSnapshot, from: &[u8], to: &[u8]) -> Result<Piece> {
-    let bounds =
-        |upper: &[u8]| IterOptions { lower: from.to_vec(), upper: upper.to_vec(), ..IterOptions::default() };
-    let mut cursor = snapshot.iter(Cf::Write, bounds(to));
-    let mut arena = Arena::default();
-    let (mut entries, mut bytes, mut removed_at) = (Vec::new(), 0, Timestamp::ZERO);
-    let mut valid = cursor.seek_to_first()?;
-    let (mut key, mut keys) = (CacheKey::new(), 0);
-    while valid && keys < FILL_KEYS_MAX && bytes < FILL_BYTES_MAX {
-        key = split_ts(cursor.key())?.0.into();
-        keys += 1;
-        let newest_ts = split_ts(cursor.key())?.1;
-        match newest(&mut cursor, snapshot, &key, &mut arena)? {
-            None | Some(Entry { known: Known::Absent, .. }) => removed_at = removed_at.max(newest_ts),
-            Some(entry) => {
-                bytes += entry.bytes(&key);
-                entries.push((key.clone(), entry));
-            }
-        }
-        valid = leave(&mut cursor, &key)?;
-    }
-    let ends_region = !valid && to.is_empty();
-    // No key is there, or it has an entry already.
-    let to = match &snapshot.region().end_key {
-        _ if valid => behind(&key),
-        _ if !to.is_empty() => to.to_vec(),
-        end if end.is_empty() => vec![0xff; 16],
-        end => end.to_vec(),
-    };
-    let mut locks = snapshot.iter(Cf::Lock, bounds(&to));
-    let mut locked = locks.seek_to_first()?;
-    let mut unseen = Vec::new();
-    while locked {
-        let key = locks.key();
-        match entries.binary_search_by(|(known, _)| known[..].cmp(key)) {
-            Ok(at) => entries[at].1.locked = true,
-            Err(_) => unseen.push((
-                key.into(),
-                Entry { known: Known::Absent, joined: true, locked: true, ..Entry::default() },
-            )),
-        }
-        locked = locks.next()?;
-    }
-    if !unseen.is_empty() {
-        entries.extend(unseen);
-        entries.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
-    }
-    Ok(Piece { entries, to, ends_region, removed_at })
-}
-
-/// The newest version of the key under the cursor, which stays on the key's records or goes to the next.
-fn newest(
-    cursor: &mut RegionIterator,
-    snapshot: &RegionSnapshot,
-    key: &[u8],
-    arena: &mut Arena,
-) -> Result<Option<Entry>> {
-    let mut marked_at = Timestamp::ZERO;
-    loop {
-        let (_, commit_ts) = split_ts(cursor.key())?;
-        let write = WriteRef::parse(cursor.value())?;
-        let (start_ts, has_mark) = (write.start_ts, write.has_overlapped_rollback);
-        let known = match (write.write_type, write.short_value) {
-            (WriteType::Put, Some(value)) => {
-                Known::Value { raw: arena.raw_key(key)?, value: arena.value(value) }
-            }
-            (WriteType::Put, None) => match load_long_value(snapshot, key, write.start_ts)? {
-                value if value.len() > VALUE_LEN_MAX => Known::Long,
-                value => Known::Value { raw: arena.raw_key(key)?, value },
-            },
-            (WriteType::Delete, _) => Known::Absent,
-            (WriteType::Lock | WriteType::Rollback, _) => {
-                marked_at = marked_at.max(commit_ts);
-                if cursor.next()? && is_on(cursor, key) {
-                    continue;
-                }
-                return Ok(None);
-            }
-        };
-        if has_mark {
-            marked_at = marked_at.max(commit_ts);
-        }
-        return Ok(Some(Entry { commit_ts, start_ts, marked_at, known, joined: true, ..Entry::default() }));
-    }
-}
-
-fn is_on(cursor: &RegionIterator, key: &[u8]) -> bool {
-    split_ts(cursor.key()).is_ok_and(|(current, _)| current == key)
-}
-
-/// To the next key; false if there is none.
-fn leave(cursor: &mut RegionIterator, key: &[u8]) -> Result<bool> {
-    let mut steps = 0;
-    while cursor.valid() && is_on(cursor, key) {
-        steps += 1;
-        if steps > STEPS_BEFORE_SEEK_MAX {
-            cursor.seek(&append_ts(key, Timestamp::ZERO))?;
-            steps = 0;
-        } else {
-            cursor.next()?;
-        }
-    }
-    Ok(cursor.valid())
 }
 
 /// What a record that is put or removed means for its key.
