@@ -7,6 +7,7 @@ use std::path::Path;
 use flate2::read::MultiGzDecoder;
 
 use super::progress::Progress;
+use crate::error::Error;
 
 /// A file whose bytes count as they are read.
 struct Counted {
@@ -26,6 +27,11 @@ impl Read for Counted {
 pub fn unpacked_name(name: &str) -> &str {
     let endings = [".gz", ".zst", ".zstd"];
     endings.iter().find_map(|ending| name.strip_suffix(ending)).unwrap_or(name)
+}
+
+/// Why a file cannot be read.
+pub fn unreadable(path: &Path, error: &dyn std::fmt::Display) -> Error {
+    Error::Import(format!("{} cannot be read: {error}", path.display()))
 }
 
 /// What a file holds.

@@ -8,7 +8,7 @@ use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, OptsBuilder, Row};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, JoinSet};
 
 use super::text::Place;
 use super::values::Form;
@@ -163,6 +163,27 @@ pub fn statement(
         name.quoted(),
         fields.join(", ")
     )
+}
+
+/// Tables whose rows have all been read: they come in while others are read.
+#[derive(Default)]
+pub struct Ending(JoinSet<Result<()>>);
+
+impl Ending {
+    /// Another one.
+    pub fn add(&mut self, end: impl Future<Output = Result<()>> + Send + 'static) {
+        self.0.spawn(end);
+    }
+
+    /// Waits until so few are still coming in.
+    pub async fn settle(&mut self, left: usize) -> Result<()> {
+        while self.0.len() > left
+            && let Some(ended) = self.0.join_next().await
+        {
+            ended.map_err(|error| Error::Import(error.to_string()))??;
+        }
+        Ok(())
+    }
 }
 
 /// What a load leaves.

@@ -11,6 +11,7 @@ use arrow::util::display::FormatOptions;
 use mysql_async::prelude::Queryable;
 use parquet::arrow::arrow_reader::{ParquetRecordBatchReader, ParquetRecordBatchReaderBuilder};
 
+use super::file::unreadable;
 use super::load::{CHUNK_BYTES, TableLoad, TableName, quoted, refused, statement};
 use super::text::Place;
 use super::values::{Form, put};
@@ -94,10 +95,6 @@ fn open(path: &Path) -> Result<(Builder, Schema)> {
             field.data_type()
         ))),
     }
-}
-
-fn unreadable(path: &Path, error: &dyn std::fmt::Display) -> Error {
-    Error::Import(format!("{} cannot be read: {error}", path.display()))
 }
 
 fn names(schema: &Schema) -> Vec<String> {

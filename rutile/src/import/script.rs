@@ -6,10 +6,9 @@ use std::sync::Arc;
 use mysql_async::Conn;
 use mysql_async::prelude::Queryable;
 use rutile_sql::parser::lexer::{Lexer, Tok};
-use tokio::task::JoinSet;
 
 use super::Import;
-use super::load::{CHUNK_BYTES, TableLoad, TableName, beside, forms_of, refused, statement};
+use super::load::{CHUNK_BYTES, Ending, TableLoad, TableName, beside, forms_of, refused, statement};
 use super::text::{Next, Text};
 use super::values::{Found, row};
 use crate::error::{Error, Result};
@@ -20,7 +19,7 @@ pub struct Script {
     control: Conn,
     load: Option<TableLoad>,
     /// Tables whose rows have all been read.
-    ending: JoinSet<Result<()>>,
+    ending: Ending,
 }
 
 /// What a statement does as far as it matters here.
@@ -39,7 +38,7 @@ enum Kind {
 impl Script {
     pub async fn new(import: &Arc<Import>, database: &str) -> Result<Script> {
         let control = import.server.connect(database).await?;
-        Ok(Script { import: Arc::clone(import), control, load: None, ending: JoinSet::new() })
+        Ok(Script { import: Arc::clone(import), control, load: None, ending: Ending::default() })
     }
 
     /// Runs a file.
@@ -60,7 +59,7 @@ impl Script {
     /// Waits until all rows are in.
     pub async fn finish(mut self) -> Result<()> {
         self.end_load().await?;
-        self.settle(0).await?;
+        self.ending.settle(0).await?;
         let _ = self.control.disconnect().await;
         Ok(())
     }
@@ -70,7 +69,7 @@ impl Script {
             Kind::Needless => return Ok(()),
             Kind::Optional(what) => {
                 self.end_load().await?;
-                self.settle(0).await?;
+                self.ending.settle(0).await?;
                 if let Err(error) = self.control.query_drop(statement).await {
                     self.import.progress.say(&format!("left out {what}: {}", refused(&error)));
                 }
@@ -86,7 +85,7 @@ impl Script {
             Kind::Setting => {}
             Kind::Other => {
                 self.end_load().await?;
-                self.settle(0).await?;
+                self.ending.settle(0).await?;
             }
         }
         self.control.query_drop(statement).await.map_err(|error| refused(&error))
@@ -161,7 +160,7 @@ impl Script {
 
     async fn begin_load(&mut self, name: TableName, mut columns: Vec<String>, replaces: bool) -> Result<()> {
         // Room for one more.
-        self.settle(self.import.jobs.saturating_sub(1)).await?;
+        self.ending.settle(self.import.jobs.saturating_sub(1)).await?;
         let (mut conn, charset) = beside(&mut self.control, &self.import.server, &name.database).await?;
         let forms = forms_of(&mut conn, &name, &mut columns).await?;
         let statement = statement(&name, &columns, &forms, &charset, replaces);
@@ -173,17 +172,7 @@ impl Script {
     async fn end_load(&mut self) -> Result<()> {
         let Some(load) = self.load.take() else { return Ok(()) };
         let import = Arc::clone(&self.import);
-        self.ending.spawn(async move { import.finish(load).await });
-        Ok(())
-    }
-
-    /// Waits until so few tables are still coming in.
-    async fn settle(&mut self, left: usize) -> Result<()> {
-        while self.ending.len() > left
-            && let Some(ended) = self.ending.join_next().await
-        {
-            ended.map_err(|error| Error::Import(error.to_string()))??;
-        }
+        self.ending.add(async move { import.finish(load).await });
         Ok(())
     }
 }

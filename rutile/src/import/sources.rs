@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use super::file::unpacked_name;
+use super::file::{unpacked_name, unreadable};
 use super::load::TableName;
 use crate::cli::ImportArgs;
 use crate::error::{Error, Result};
@@ -23,10 +23,6 @@ pub struct Sources {
     pub columns: BTreeMap<TableName, Vec<PathBuf>>,
     /// Views, triggers, routines.
     pub last: Vec<(String, PathBuf)>,
-}
-
-fn unreadable(path: &Path, error: &std::io::Error) -> Error {
-    Error::Import(format!("{} cannot be read: {error}", path.display()))
 }
 
 impl Sources {

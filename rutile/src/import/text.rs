@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use rutile_sql::parser::lexer::{Lexer, Tok, Token};
 
-use super::file;
+use super::file::{self, unreadable};
 use super::progress::Progress;
 use crate::error::{Error, Result};
 
@@ -240,10 +240,6 @@ impl Text {
         let lexer = Lexer::new(self.rest(), false, true).starting_at(from);
         Tokens { lexer, text: self.rest(), whole: self.ended }
     }
-}
-
-fn unreadable(path: &Path, error: &std::io::Error) -> Error {
-    Error::Import(format!("{} cannot be read: {error}", path.display()))
 }
 
 /// Tokens of a text of which more may come.

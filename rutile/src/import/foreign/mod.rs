@@ -11,12 +11,11 @@ use std::path::Path;
 use std::sync::Arc;
 
 use mysql_async::prelude::Queryable;
-use tokio::task::JoinSet;
 
 use self::pieces::Pieces;
 use self::schema::Schema;
 use self::values::{Insert, Kind, Value, copied};
-use super::load::{CHUNK_BYTES, TableLoad, TableName, quoted, refused, statement};
+use super::load::{CHUNK_BYTES, Ending, TableLoad, TableName, quoted, refused, statement};
 use super::progress::Progress;
 use super::values::put;
 use super::{Import, fields};
@@ -46,7 +45,7 @@ pub async fn load(import: &Arc<Import>, path: &Path, dialect: Dialect) -> Result
             made.map_err(|error| Error::Import(format!("{}\n{statement}", refused(&error))))?;
         }
     }
-    Rows { import, schema: &schema, current: None, ending: JoinSet::new() }.read(path).await?;
+    Rows { import, schema: &schema, current: None, ending: Ending::default() }.read(path).await?;
     for later in schema.later() {
         if let Err(error) = conn.query_drop(&later.statement).await {
             schema.left_out.push(format!("{}: {}", later.what, refused(&error)));
@@ -80,7 +79,7 @@ struct Rows<'a> {
     schema: &'a Schema,
     current: Option<Current>,
     /// Tables whose rows have all been read.
-    ending: JoinSet<Result<()>>,
+    ending: Ending,
 }
 
 impl Rows<'_> {
@@ -105,7 +104,7 @@ impl Rows<'_> {
             }
         }
         self.end();
-        self.settle(0).await
+        self.ending.settle(0).await
     }
 
     /// Whether the rows that follow are to be brought in.
@@ -119,7 +118,7 @@ impl Rows<'_> {
         if self.import.checkpoint.has(&name.to_string()) || name.table.starts_with("sqlite_") {
             return Ok(false);
         }
-        self.settle(self.import.jobs.saturating_sub(1)).await?;
+        self.ending.settle(self.import.jobs.saturating_sub(1)).await?;
         let named = columns.clone();
         let Some(kinds) = self.schema.kinds(&name, &mut columns) else {
             return Err(pieces.error(format!("rows of {name}, which the dump does not define so")));
@@ -158,7 +157,11 @@ impl Rows<'_> {
         if load.lines.len() >= CHUNK_BYTES && !load.send().await {
             // Why, it tells at its end.
             self.end();
-            return self.settle(0).await.and(Err(Error::Import("the server has ended the load".into())));
+            return self
+                .ending
+                .settle(0)
+                .await
+                .and(Err(Error::Import("the server has ended the load".into())));
         }
         Ok(())
     }
@@ -167,15 +170,6 @@ impl Rows<'_> {
     fn end(&mut self) {
         let Some(Current { load, .. }) = self.current.take() else { return };
         let import = Arc::clone(self.import);
-        self.ending.spawn(async move { fields::end(&import, load).await });
-    }
-
-    async fn settle(&mut self, left: usize) -> Result<()> {
-        while self.ending.len() > left
-            && let Some(ended) = self.ending.join_next().await
-        {
-            ended.map_err(|error| Error::Import(error.to_string()))??;
-        }
-        Ok(())
+        self.ending.add(async move { fields::end(&import, load).await });
     }
 }

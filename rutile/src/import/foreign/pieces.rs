@@ -4,7 +4,7 @@ use std::io::{BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};
 
 use crate::error::{Error, Result};
-use crate::import::file;
+use crate::import::file::{self, unreadable};
 use crate::import::progress::Progress;
 use crate::import::text::Place;
 
@@ -146,8 +146,4 @@ fn dollar_tag(text: &[u8]) -> Option<Vec<u8>> {
     let end = text.iter().skip(1).position(|byte| !byte.is_ascii_alphanumeric() && *byte != b'_')?;
     let is_tag = text[end + 1] == b'$' && !text.get(1).is_some_and(u8::is_ascii_digit);
     is_tag.then(|| text[..end + 2].to_vec())
-}
-
-fn unreadable(path: &Path, error: &std::io::Error) -> Error {
-    Error::Import(format!("{} cannot be read: {error}", path.display()))
 }

@@ -32,10 +32,7 @@ impl Kind {
             (Kind::Flag, b"t" | b"true") => b"1".to_vec(),
             (Kind::Flag, b"f" | b"false") => b"0".to_vec(),
             (Kind::Bytes, [b'\\', b'x', digits @ ..]) => of_hex(digits),
-            (Kind::Moment, [.., sign @ (b'+' | b'-'), _, _]) if text.len() > 10 => {
-                debug_assert!(matches!(sign, b'+' | b'-'));
-                [&text[..], b":00"].concat()
-            }
+            (Kind::Moment, [.., b'+' | b'-', _, _]) if text.len() > 10 => [&text[..], b":00"].concat(),
             (Kind::List { of_texts }, [b'{', ..]) => json_of(&text, of_texts),
             _ => text,
         }
