@@ -27,7 +27,7 @@ start_etcd() {
   wait_until "etcd" env ETCDCTL_API=3 etcdctl --endpoints "$any" put ready 1
 }
 
-load() { "$target/raw-load" "$1" "$2" "$3" "$4" "$seconds" "$keys" "$bytes"; }
+load() { "$target/examples/raw-load" "$1" "$2" "$3" "$4" "$seconds" "$keys" "$bytes"; }
 
 start_rutile_stores
 command -v etcd >/dev/null && start_etcd || { echo "SKIPPED: etcd is not installed" >&2; etcd_addresses=""; }

@@ -17,6 +17,21 @@ fn accepts_statements() {
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
+/// A second opinion: what sqlparser reads of them, and prints in its own way, is read here too.
+#[test]
+fn accepts_what_sqlparser_prints() {
+    use sqlparser::parser::{Parser, ParserOptions};
+    let printed = |sql| {
+        let parser = Parser::new(&sqlparser::dialect::MySqlDialect {})
+            .with_options(ParserOptions::new().with_unescape(false));
+        Some(parser.try_with_sql(sql).ok()?.parse_statements().ok()?.first()?.to_string())
+    };
+    let printed: Vec<String> = include_str!("testdata/accepted.sql").lines().filter_map(printed).collect();
+    assert!(printed.len() > 100, "sqlparser reads {} only", printed.len());
+    let refused: Vec<&String> = printed.iter().filter(|sql| parse(sql).is_err()).collect();
+    assert!(refused.is_empty(), "{refused:#?}");
+}
+
 /// Pairs of lines: a statement, and the `near` MySQL answers.
 #[test]
 fn reports_errors_as_mysql_does() {
