@@ -326,7 +326,9 @@ impl Catalog {
                     return Ok(self.snapshot());
                 }
                 Err(
-                    rutile_client::Error::WriteConflict { .. } | rutile_client::Error::KeyIsLocked { .. },
+                    rutile_client::Error::WriteConflict { .. }
+                    | rutile_client::Error::KeyIsLocked { .. }
+                    | rutile_client::Error::Aborted { .. },
                 ) => {
                     let pause_ms = rand::random_range(0..=CONFLICT_PAUSE_MS);
                     tokio::time::sleep(Duration::from_millis(pause_ms)).await;

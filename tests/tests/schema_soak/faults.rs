@@ -12,6 +12,8 @@ use rutile_tests::cluster::{Cluster, Process};
 use crate::Soak;
 
 const TICK: Duration = Duration::from_millis(100);
+/// A server listens before it has read the catalog, in which its former self may have left locks for so long.
+const STARTING: Duration = Duration::from_secs(3);
 
 /// When the SQL servers were in trouble last.
 pub struct Troubles(Mutex<Vec<Trouble>>);
@@ -136,7 +138,8 @@ impl Nemesis {
                 false => process.signal(Signal::SIGCONT)?,
             }
             if let Victim::Sql(at) = harm.victim {
-                self.soak.troubles.set(at, Trouble::Until(Some(Instant::now())));
+                let starting = if harm.is_killed { STARTING } else { Duration::ZERO };
+                self.soak.troubles.set(at, Trouble::Until(Some(Instant::now() + starting)));
             }
         }
         Ok(())

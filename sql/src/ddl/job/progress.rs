@@ -193,7 +193,8 @@ impl Progress {
     /// Asks the work to stop. The first reason counts, but undoing comes before a pause.
     pub fn halt(&self, why: Halt) {
         let mut halted = self.halted.lock();
-        if matches!(halted.0, None | Some(Halt::Paused)) {
+        // Whatever was wished of a job that is another server's by now, that one says what became of it.
+        if why == Halt::LetGo || matches!(halted.0, None | Some(Halt::Paused)) {
             halted.0 = Some(why);
             halted.1.cancel();
             self.killed.store(true, Ordering::Relaxed);
@@ -251,6 +252,13 @@ impl Progress {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_cancelled_job_can_be_lost_to_another_server() {
+        let progress = Progress::default();
+        [Halt::Cancelled, Halt::LetGo, Halt::Cancelled].into_iter().for_each(|why| progress.halt(why));
+        assert!(progress.halted() == Some(Halt::LetGo));
+    }
 
     #[test]
     fn finished_ranges_are_left_out() {

@@ -127,8 +127,8 @@ impl Runner {
                 continue;
             }
             let error = match (why, error) {
-                // A pause may be over before the work has noticed that it was to stop.
-                (Some(Halt::Paused), _) | (None, Error::QueryInterrupted) => {
+                // A pause may be over before the work has noticed that it was to stop. A server that stood still may have lost its locks.
+                (Some(Halt::Paused), _) | (None, Error::QueryInterrupted | Error::WriteConflict { .. }) => {
                     if let Err(error) = self.pause().await {
                         tracing::info!(job = self.job.id.0, %error, "a schema change is still to be paused");
                         tokio::time::sleep(AGAIN_PAUSE).await;
