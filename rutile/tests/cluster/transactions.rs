@@ -41,6 +41,28 @@ async fn commits_of_every_size_are_read_by_everybody() {
     playground.shutdown().await;
 }
 
+/// Each may get some of the keys first; none is to wait until its patience ends.
+#[tokio::test(flavor = "multi_thread")]
+async fn commits_over_several_regions_do_not_wait_for_each_other() {
+    let playground = playground(|_| ()).await;
+    let [(_, one), (_, other)] = clients(&playground).await;
+    let keys: Vec<Bytes> = (0..8).map(|i| key("both", i)).collect();
+    for cut in &keys {
+        one.split_region(cut).await.unwrap();
+    }
+    let writers = [&one, &other, &one, &other].map(|client| {
+        let (client, keys) = (client.clone(), keys.clone());
+        tokio::spawn(async move {
+            for _ in 0..200 {
+                let written = write(&client, optimistic(), &keys, "v").await;
+                assert!(matches!(written, Ok(_) | Err(Error::WriteConflict { .. })), "{written:?}");
+            }
+        })
+    });
+    futures::future::try_join_all(writers).await.unwrap();
+    playground.shutdown().await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn conflicts_are_found() {
     let playground = playground(|_| ()).await;

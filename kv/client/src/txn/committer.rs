@@ -11,7 +11,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bytes::Bytes;
 use rutile_proto::codec;
@@ -128,9 +128,8 @@ impl Committer {
 
     /// Answers the commit timestamp.
     pub async fn run(self) -> Result<Timestamp> {
-        let first = Duration::from_millis(self.patience_ms / 2).min(pessimistic::HEARTBEAT_INTERVAL);
         let (core, primary) = (self.core.clone(), self.primary.clone());
-        let alive = pessimistic::keep_alive(core, self.start_ts, self.begun, primary, first);
+        let alive = pessimistic::keep_alive(core, self.start_ts, self.begun, primary, self.patience_ms);
         tokio::select! {
             biased;
             result = self.decide() => result,
@@ -372,8 +371,22 @@ impl Committer {
             }
         }
         let Some(first) = locks.first().cloned() else { return Ok(()) };
+        // Two that have each locked a part would wait for one another, and no detector hears of it. The older one gives way: it
+        // would conflict with the other's commit anyway.
+        let may_hold_locks = self.for_update_ts.is_zero() && self.spread.load(Ordering::Relaxed);
+        let younger =
+            locks.iter().find(|lock| may_hold_locks && lock.lock_version > self.start_ts.0).cloned();
         let resolution = Box::pin(self.core.resolver.resolve(locks, Timestamp::ZERO, backoff)).await?;
         if resolution.wait {
+            if let Some(lock) = younger {
+                return Err(conflict(&WriteConflict {
+                    start_ts: self.start_ts.0,
+                    conflict_ts: lock.lock_version,
+                    key: lock.key,
+                    reason: write_conflict::Reason::Optimistic.into(),
+                    ..WriteConflict::default()
+                }));
+            }
             waits.wait(BackoffKind::TxnLock, locked(&first)).await?;
         }
         Ok(())

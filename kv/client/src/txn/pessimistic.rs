@@ -26,7 +26,6 @@ use crate::txn::{LockOptions, LockWait, Transaction, TxnCore};
 
 /// A lock lives so long beyond the last sign of its owner.
 const LOCK_TTL_MS: u64 = 20_000;
-pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 /// Keys of one request.
 const KEYS_MAX: usize = 2048;
 
@@ -327,32 +326,34 @@ impl Locker<'_> {
 /// Keeps the primary alive until the transaction's commit begins, which goes on with it.
 fn spawn_heartbeat(txn: &Transaction, primary: Bytes) -> tokio::task::AbortHandle {
     let start_ts = txn.start_ts_now().unwrap_or_default();
-    let beats = keep_alive(txn.core().clone(), start_ts, txn.begun(), primary, HEARTBEAT_INTERVAL);
+    let beats = keep_alive(txn.core().clone(), start_ts, txn.begun(), primary, LOCK_TTL_MS);
     tokio::spawn(beats).abort_handle()
 }
 
-/// Keeps the primary alive, from `first` on, until it is dropped. That the primary has no lock yet is no error.
+/// Keeps the primary alive until it is dropped, and for `ttl_ms` at most beyond the end of this process. That the primary has no lock yet is no error.
 pub(crate) async fn keep_alive(
     core: Arc<TxnCore>,
     start_ts: Timestamp,
     begun: Instant,
     primary: Bytes,
-    first: Duration,
+    ttl_ms: u64,
 ) -> Infallible {
-    let mut pause = first;
+    let interval = Duration::from_millis(ttl_ms / 2);
+    let mut pause = interval;
     loop {
         tokio::time::sleep(pause).await;
-        pause = pause.max(Duration::from_secs(1)).min(HEARTBEAT_INTERVAL);
+        // Sooner, unless it gets through.
+        pause = interval / 3;
         let request = TxnHeartBeatRequest {
             primary_lock: primary.clone(),
             start_version: start_ts.0,
-            advise_lock_ttl: begun.elapsed().as_millis() as u64 + LOCK_TTL_MS,
+            advise_lock_ttl: begun.elapsed().as_millis() as u64 + ttl_ms,
             ..Default::default()
         };
         let mut backoff = Backoff::new(Backoff::READ_MS);
         let key = txn_pd_key(&primary);
         match Box::pin(core.cluster.call(&key, &request, |_| (), &mut backoff)).await {
-            Ok(answer) if answer.error.is_none() => pause = HEARTBEAT_INTERVAL,
+            Ok(answer) if answer.error.is_none() => pause = interval,
             Ok(_) => {}
             Err(error) => tracing::warn!(%error, %start_ts, "heartbeat of a transaction failed"),
         }
