@@ -1,11 +1,11 @@
 //! Texts that differ in literals only, brought to one form.
 //!
-//! [`parameters`] finds literals that are mere values: those that a WHERE clause compares something with, those that UPDATE assigns
+//! [`parameters`] finds literals that are mere values: those that a WHERE clause compares something with, those that UPDATE assigns or adds
 //! and INSERT lists; and gives the text with a `?` in their places. Nothing else is replaced: a literal in the select list is its
 //! title, one in LIMIT or ORDER BY has a meaning of its own, and one beside an operator, a type or a character set's name belongs to
 //! that.
 
-use rutile_expr::types::Datum;
+use rutile_expr::types::{Datum, Decimal};
 
 use super::ParseOptions;
 use super::lexer::{Lexer, Tok, Token};
@@ -15,12 +15,14 @@ use super::lexer::{Lexer, Tok, Token};
 pub struct Parameters {
     /// The text with `?`.
     pub text: Vec<u8>,
-    /// Their values: integers and strings.
+    /// Their values: integers, strings, and decimals that are stored.
     pub values: Vec<Datum>,
 }
 
 /// Texts with more literals are left alone: they are seldom sent twice.
 const VALUES_MAX: usize = 64;
+/// Longer decimals may be cut, with a warning.
+const DECIMAL_CHARS_MAX: usize = 30;
 /// Longer texts are left alone.
 const TEXT_BYTES_MAX: usize = 4096;
 
@@ -106,7 +108,7 @@ pub fn parameters(sql: &[u8], options: ParseOptions) -> Option<Parameters> {
             Tok::Eof => break,
             Tok::Semicolon if next.kind == Tok::Eof => break,
             Tok::Semicolon | Tok::Error | Tok::Param => return None,
-            Tok::Int | Tok::Str if scan.is_value(next) => {
+            Tok::Int | Tok::Decimal | Tok::Str if scan.is_value(token.kind, next) => {
                 let escapes = !options.no_backslash_escapes;
                 if let Some(value) = value_of(token.kind, &sql[token.start..token.end], escapes) {
                     scan.replace(token, value)?;
@@ -130,7 +132,7 @@ fn is_word(sql: &[u8], token: Token, word: &[u8]) -> bool {
 
 impl Scan<'_> {
     /// Whether a literal at this place is a value, when `next` comes behind it.
-    fn is_value(&self, next: Token) -> bool {
+    fn is_value(&self, kind: Tok, next: Token) -> bool {
         let word = |word: &[u8]| is_word(self.sql, next, word);
         let ends = match next.kind {
             Tok::Eof | Tok::Semicolon | Tok::RParen | Tok::Comma => true,
@@ -140,7 +142,12 @@ impl Scan<'_> {
         let listed = self.list == Some(self.depth) && matches!(self.before, Tok::LParen | Tok::Comma);
         ends && match self.stage {
             Stage::Verbatim => false,
-            Stage::Set => self.depth == 0 && self.before == Tok::Eq,
+            Stage::Set => {
+                let is_added = matches!(self.before, Tok::Plus | Tok::Minus) && kind != Tok::Str;
+                self.depth == 0 && (self.before == Tok::Eq || is_added)
+            }
+            // It is brought to the type of what it is compared with when the plan is made.
+            Stage::Where if kind == Tok::Decimal => false,
             Stage::Values => self.depth == 1 && matches!(self.before, Tok::LParen | Tok::Comma),
             Stage::Where => {
                 let compared = matches!(
@@ -206,11 +213,14 @@ impl Scan<'_> {
     }
 }
 
-/// The value of a literal that means itself: an integer of 64 bits, a string in UTF-8 without escapes.
+/// The value of a literal that means itself: an integer of 64 bits, a decimal, a string in UTF-8 without escapes.
 fn value_of(kind: Tok, text: &[u8], escapes: bool) -> Option<Datum> {
     let text = std::str::from_utf8(text).ok()?;
     if kind == Tok::Int {
         return text.parse().ok().map(Datum::Int);
+    }
+    if kind == Tok::Decimal {
+        return Decimal::parse(text).filter(|_| text.len() <= DECIMAL_CHARS_MAX).map(Datum::Decimal);
     }
     let quote = text.chars().next()?;
     let inner = text.strip_prefix(quote)?.strip_suffix(quote)?;
@@ -226,6 +236,7 @@ mod tests {
         let found = parameters(sql.as_bytes(), ParseOptions::default())?;
         let values = found.values.iter().map(|value| match value {
             Datum::Int(number) => number.to_string(),
+            Datum::Decimal(number) => number.to_string(),
             other => format!("{:?}", other.as_str().unwrap_or_default()),
         });
         Some((String::from_utf8(found.text).expect("UTF-8"), values.collect()))
@@ -247,9 +258,9 @@ mod tests {
         );
         becomes("DELETE FROM t WHERE (a = 1) ORDER BY 1;", "DELETE FROM t WHERE (a = ?) ORDER BY 1;", &["1"]);
         becomes(
-            "UPDATE t SET a = a + 1, c = 'z' WHERE id = 4",
-            "UPDATE t SET a = a + 1, c = ? WHERE id = ?",
-            &["\"z\"", "4"],
+            "UPDATE t SET a = a + 1.50, b = b * 2, c = 'z' WHERE id = 4",
+            "UPDATE t SET a = a + ?, b = b * 2, c = ? WHERE id = ?",
+            &["1.50", "\"z\"", "4"],
         );
         becomes(
             "INSERT INTO t (a, b) VALUES (1, 'x'), (2 + 1, NULL)",

@@ -148,7 +148,12 @@ impl Session {
         let settings = self.settings();
         let mut key = found.text.clone();
         key.push(0);
-        key.extend(found.values.iter().map(|value| u8::from(matches!(value, Datum::Int(_)))));
+        for value in &found.values {
+            match value {
+                Datum::Decimal(value) => key.extend([b'.', value.precision() as u8, value.scale()]),
+                value => key.push(u8::from(matches!(value, Datum::Int(_)))),
+            }
+        }
         key.push(2 + u8::from(self.open.is_some()));
         key.extend_from_slice(&settings.connection_collation.id().to_le_bytes());
         let parse = settings.parse;
