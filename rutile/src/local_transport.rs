@@ -54,7 +54,8 @@ macro_rules! dispatch_store {
             match request {
                 $(StoreRequest::$variant(request) => {
                     let request: $request = request;
-                    let response: $response = service.$method(request).await;
+                    // Each by itself: or every request would make and move the largest future of all.
+                    let response: $response = Box::pin(service.$method(request)).await;
                     StoreResponse::$variant(response)
                 })*
             }

@@ -3,6 +3,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -42,6 +43,9 @@ const ELECTION_MAX: Duration = Duration::from_secs(10);
 const PD_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 const STORE_TIMEOUT: Duration = Duration::from_secs(60);
 const MESSAGE_SIZE_BYTES_MAX: usize = 1 << 30;
+/// One task writes and reads a connection, so a large machine has several to each store; more of them make smaller batches.
+const CORES_PER_LANE: usize = 4;
+const LANES_MAX: usize = 8;
 const TSO_QUEUE_MAX: usize = 1024;
 
 type TsoWaiter = oneshot::Sender<Result<Timestamp, TransportError>>;
@@ -58,7 +62,10 @@ pub struct GrpcTransport {
     cluster_id: ClusterId,
     endpoints: Mutex<Vec<String>>,
     leader: tokio::sync::Mutex<Option<PdClient<Channel>>>,
-    stores: DashMap<StoreId, Arc<Store>>,
+    /// To each store up to `lanes`, which take turns.
+    stores: DashMap<(StoreId, usize), Arc<Store>>,
+    lanes: usize,
+    turn: AtomicUsize,
     tso: Mutex<Option<mpsc::Sender<(u32, TsoWaiter)>>>,
 }
 
@@ -97,6 +104,11 @@ impl GrpcTransport {
             endpoints: Mutex::new(endpoints),
             leader: tokio::sync::Mutex::new(None),
             stores: DashMap::new(),
+            lanes: std::thread::available_parallelism()
+                .map_or(1, usize::from)
+                .div_ceil(CORES_PER_LANE)
+                .min(LANES_MAX),
+            turn: AtomicUsize::new(0),
             tso: Mutex::new(None),
         }
     }
@@ -165,7 +177,8 @@ impl GrpcTransport {
 
     /// A connection to a store, made anew if there is none or its stream broke.
     async fn connection(&self, store: StoreId) -> Result<Arc<Store>, TransportError> {
-        let known = self.stores.get(&store).map(|connection| Arc::clone(&connection));
+        let lane = (store, self.turn.fetch_add(1, Ordering::Relaxed) % self.lanes);
+        let known = self.stores.get(&lane).map(|connection| Arc::clone(&connection));
         if let Some(connection) = known.filter(|connection| !connection.stream.is_broken()) {
             if !connection.stream.is_worn() {
                 return Ok(connection);
@@ -173,7 +186,7 @@ impl GrpcTransport {
             let client = connection.client.clone();
             let imports = connection.imports.clone();
             let fresh = Arc::new(Store { stream: BatchStream::open(client.clone()), client, imports });
-            self.stores.insert(store, Arc::clone(&fresh));
+            self.stores.insert(lane, Arc::clone(&fresh));
             return Ok(fresh);
         }
         let header = Some(pdpb::RequestHeader { cluster_id: self.cluster_id.get(), ..Default::default() });
@@ -191,7 +204,7 @@ impl GrpcTransport {
             .max_decoding_message_size(MESSAGE_SIZE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_SIZE_BYTES_MAX);
         let connection = Arc::new(Store { stream: BatchStream::open(client.clone()), client, imports });
-        self.stores.insert(store, Arc::clone(&connection));
+        self.stores.insert(lane, Arc::clone(&connection));
         Ok(connection)
     }
 
@@ -441,6 +454,6 @@ impl Transport for GrpcTransport {
     }
 
     fn forget_store(&self, store: StoreId) {
-        self.stores.remove(&store);
+        self.stores.retain(|(known, _), _| *known != store);
     }
 }
