@@ -164,6 +164,8 @@ pub struct Settings {
     pub unique_checks: bool,
     /// `rutile_coprocessor`
     pub coprocessor: bool,
+    /// `rutile_result_cache`
+    pub result_cache: bool,
     /// `rutile_scan_concurrency`
     pub scan_concurrency: usize,
     /// `rutile_mem_quota_query`: memory one statement may take.
@@ -188,6 +190,7 @@ impl Default for Settings {
             foreign_key_checks: true,
             unique_checks: true,
             coprocessor: true,
+            result_cache: true,
             scan_concurrency: 8,
             memory_quota_bytes: 1 << 30,
             recursion_depth_max: 1000,

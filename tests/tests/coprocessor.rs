@@ -14,7 +14,10 @@ use rutile_tests::process::Playground;
 const ROWS: i64 = 20_000;
 
 /// Filters, groups, first rows and orders, over rows and over an index.
-const QUERIES: [&str; 14] = [
+const QUERIES: [&str; 17] = [
+    "SELECT g, COUNT(*), MAX(id) FROM t GROUP BY g",
+    "SELECT COUNT(n), SUM(v), MAX(s) FROM t FORCE INDEX (g) WHERE g BETWEEN 3 AND 9 AND d > '2021-01-01'",
+    "SELECT /*+ MERGE_JOIN(a) */ COUNT(*), SUM(b.v) FROM t a LEFT JOIN t b ON a.id = b.id AND a.v > b.g",
     "SELECT COUNT(*), COUNT(n), SUM(v), MIN(s), MAX(d) FROM t",
     "SELECT COUNT(*) FROM t WHERE v > 500 AND s LIKE 'name 1%'",
     "SELECT g, COUNT(*), SUM(v), AVG(v), MIN(id), MAX(s) FROM t GROUP BY g ORDER BY g",
@@ -288,11 +291,45 @@ async fn repeated_scans_see_every_write() -> Result<()> {
         ensure!(seen >= Some(1), "the write of scan {scans} is not seen");
         scans += 1;
     }
+    conn.query_drop("SET rutile_result_cache = OFF").await?;
     let info = gathered(&mut conn, sum).await?;
     let (scanned, kept) = (number(&info, "scanned keys:")?, number(&info, "kept keys:")?);
     ensure!(scanned == ROWS as u64 && kept > scanned / 2, "{info}");
     for writer in writers {
         ensure!(writer.await?? > 0);
     }
+    db.stop()
+}
+
+/// An answer is used again only by who would get the same, and the parts of a region come in their order.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn answers_are_kept_while_nothing_changes() -> Result<()> {
+    let mut db = Playground::start()?;
+    let mut conn = db.connect("").await?;
+    fill(&mut conn).await?;
+    conn.query_drop("CREATE TABLE u (id INT PRIMARY KEY, v INT)").await?;
+    conn.query_drop("INSERT INTO u SELECT a.id * 10 + b.id, 1 FROM t a JOIN t b ON b.id < 10").await?;
+    let sum = "SELECT SUM(v) FROM u WHERE CRC32(id) >= 0";
+    let mut older = Vec::new();
+    for round in 0..5 {
+        let wanted = Some(ROWS * 10 + round);
+        // Others write to the region now and then: leases, statistics.
+        let mut tries = 0..100;
+        while number(&gathered(&mut conn, sum).await?, "kept answers:")? == 0 {
+            tries.next().context("no answer is kept")?;
+        }
+        ensure!(conn.query_first(sum).await? == wanted, "round {round}");
+        let mut reader = db.connect("c").await?;
+        reader.query_drop("START TRANSACTION WITH CONSISTENT SNAPSHOT").await?;
+        older.push((reader, wanted));
+        for (reader, then) in &mut older {
+            ensure!(reader.query_first(sum).await? == *then, "an older snapshot in round {round}");
+        }
+        conn.query_drop(format!("UPDATE u SET v = v + 1 WHERE id = {}", round * 40_000)).await?;
+    }
+    let some: Vec<i64> = conn.query("SELECT id FROM u WHERE id % 1000 = 0").await?;
+    ensure!(some.into_iter().eq((0..ROWS * 10).step_by(1000)));
+    let timed = "SELECT MAX(NOW(6) + INTERVAL v SECOND) FROM u";
+    ensure!(conn.query_first::<String, _>(timed).await? != conn.query_first(timed).await?);
     db.stop()
 }

@@ -50,6 +50,7 @@ impl Client {
     pub fn with_private_range(&self, range: KeyRange) -> (Client, Arc<PrivateKeys>) {
         let private = Arc::new(PrivateKeys::new(range));
         let core = TxnCore {
+            results: Arc::clone(&self.core.results),
             cluster: Arc::clone(&self.core.cluster),
             resolver: Arc::clone(&self.core.resolver),
             open: Arc::clone(&self.core.open),

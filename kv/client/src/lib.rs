@@ -41,5 +41,5 @@ pub use rutile_proto::ids::Timestamp;
 pub use transport::{PdRequest, PdResponse, StoreRequest, StoreResponse, Transport};
 pub use txn::{
     CommitGate, Computation, ComputeStats, Computing, KeyRange, KvPair, LockOptions, LockWait, LockedValue,
-    PrivateKeys, ReadView, Savepoint, ScanOptions, Scanner, Snapshot, Transaction, TxnMode, TxnOptions,
+    Page, PrivateKeys, ReadView, Savepoint, ScanOptions, Scanner, Snapshot, Transaction, TxnMode, TxnOptions,
 };

@@ -1,12 +1,15 @@
 //! Evaluation over a batch of columns or over one row of datums.
 
 use arrow::array::{Array, ArrayRef, BooleanArray, Float64Array, Int64Array, UInt64Array};
+use arrow::buffer::BooleanBuffer;
 use arrow::record_batch::RecordBatch;
 
 use crate::array::{ColumnBuilder, Reader, repeat};
+use crate::coded::{self, Coded};
 use crate::context::EvalContext;
 use crate::error::{Error, Result};
 use crate::expr::{Call, Expr, Scope, Volatility};
+use crate::func::is_total;
 use crate::types::{Datum, FieldType, convert};
 
 /// Results of more bytes are charged to the statement, one by one: a batch of smaller ones is small.
@@ -86,6 +89,17 @@ impl Expr {
 
     /// Evaluates as WHERE does: true, false or NULL per row.
     pub fn eval_predicate(&self, ctx: &EvalContext, batch: &RecordBatch) -> Result<BooleanArray> {
+        if let Some((coded, results)) = self.by_values(ctx, &Input::Batch(batch))?
+            && results.null_count() == 0
+        {
+            let truths = truth_of(ctx, &Value::Array(results), self.field_type(), coded.values().len())?;
+            let mut passes = [false; 1 << u8::BITS];
+            truths.values().set_indices().for_each(|code| passes[code] = true);
+            return Ok(BooleanArray::new(
+                bits_of(coded.keys().values(), |code| passes[usize::from(code)]),
+                None,
+            ));
+        }
         let value = self.eval_value(ctx, &Input::Batch(batch))?;
         truth_of(ctx, &value, self.field_type(), batch.num_rows())
     }
@@ -96,9 +110,10 @@ impl Expr {
             Expr::Column { index, field_type, .. } => match input {
                 Input::Batch(batch) => {
                     let column = batch.columns().get(*index);
-                    column.cloned().map(Value::Array).ok_or_else(|| {
+                    let column = column.ok_or_else(|| {
                         Error::Internal(format!("no column {index} ({field_type:?}) in the input"))
-                    })
+                    })?;
+                    coded::decode(column).map(Value::Array)
                 }
                 Input::Row(row) => {
                     let value = row.get(*index).cloned().map(Value::Scalar);
@@ -112,8 +127,31 @@ impl Expr {
                     value.ok_or_else(|| Error::Internal(format!("parameter {index} has no value")))?;
                 adapt_param(ctx, value, field_type).map(Value::Scalar)
             }
-            Expr::Call(call) => call.eval_value(ctx, input),
+            Expr::Call(call) => match self.by_values(ctx, input)? {
+                Some((coded, results)) => {
+                    Ok(Value::Array(arrow::compute::take(&results, coded.keys(), None)?))
+                }
+                None => call.eval_value(ctx, input),
+            },
         }
+    }
+
+    /// Of a comparison of a coded column with constants: the column, and the result for each value of its dictionary.
+    fn by_values<'b>(&self, ctx: &EvalContext, input: &Input<'b>) -> Result<Option<(&'b Coded, ArrayRef)>> {
+        let (Expr::Call(call), Input::Batch(batch)) = (self, *input) else { return Ok(None) };
+        let Some(coded) = call.args.first().and_then(|arg| coded::column(arg, batch)) else {
+            return Ok(None);
+        };
+        let is_value = |arg: &Expr| matches!(arg, Expr::Literal { .. } | Expr::Param { .. });
+        if call.func.lazy.is_some() || !call.args[1..].iter().all(is_value) || !is_total(self) {
+            return Ok(None);
+        }
+        let mut args = vec![Value::Array(coded.values().clone())];
+        for arg in &call.args[1..] {
+            args.push(arg.eval_value(ctx, input)?);
+        }
+        let count = coded.values().len();
+        Ok(Some((coded, call.apply(ctx, &args, count)?.into_array(&call.field_type, count)?)))
     }
 }
 
@@ -255,24 +293,36 @@ pub fn truth_of(
     };
     let nulls = array.nulls().cloned();
     if let Some(ints) = array.as_any().downcast_ref::<Int64Array>() {
-        let bits = ints.values().iter().map(|v| *v != 0).collect();
+        let bits = bits_of(ints.values(), |v| v != 0);
         return Ok(BooleanArray::new(bits, nulls));
     }
     if let Some(ints) = array.as_any().downcast_ref::<UInt64Array>() {
-        let bits = ints.values().iter().map(|v| *v != 0).collect();
+        let bits = bits_of(ints.values(), |v| v != 0);
         return Ok(BooleanArray::new(bits, nulls));
     }
     if let Some(doubles) = array.as_any().downcast_ref::<Float64Array>() {
-        let bits = doubles.values().iter().map(|v| *v != 0.0).collect();
+        let bits = bits_of(doubles.values(), |v| v != 0.0);
         return Ok(BooleanArray::new(bits, nulls));
     }
     let reader = Reader::new(array, field_type);
     (0..rows).map(|row| convert::truth(ctx, &reader.get(row), field_type)).collect()
 }
 
+/// One bit for each value. Tests go to bytes first, which the compiler does several at a time; a product gathers eight of them.
+fn bits_of<T: Copy>(values: &[T], test: impl Fn(T) -> bool) -> BooleanBuffer {
+    let mut bytes = Vec::with_capacity(values.len().next_multiple_of(8));
+    bytes.extend(values.iter().map(|value| u8::from(test(*value))));
+    bytes.resize(values.len().next_multiple_of(8), 0);
+    let gather =
+        |eight: &[u8; 8]| (u64::from_le_bytes(*eight).wrapping_mul(0x0102_0408_1020_4080) >> 56) as u8;
+    let bits: Vec<u8> = bytes.as_chunks::<8>().0.iter().map(gather).collect();
+    BooleanBuffer::new(bits.into(), 0, values.len())
+}
+
 /// 1, 0 or NULL per row, of truths.
 #[must_use]
 pub fn ints_of(truths: &BooleanArray) -> ArrayRef {
-    let values: arrow::buffer::ScalarBuffer<i64> = truths.values().iter().map(i64::from).collect();
-    std::sync::Arc::new(Int64Array::new(values, truths.nulls().cloned()))
+    let mut values = vec![0; truths.len()];
+    truths.values().set_indices().for_each(|row| values[row] = 1);
+    std::sync::Arc::new(Int64Array::new(values.into(), truths.nulls().cloned()))
 }

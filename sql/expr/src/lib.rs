@@ -5,16 +5,18 @@
 //! - `func`: the built-in functions; `func::registry` turns a name and arguments into a typed tree, `func::agg` does so for aggregates.
 //! - `store_plan`: what a store runs over its own rows, and how such plans travel.
 //! - `batch`: conditions and computed columns over a batch; `operator`: DataFusion's operators over a stream.
+//! - `coded`: columns of few different values, as stores keep them.
 //! - `memory`: what statements may take, and what they have taken.
 //! - `background`: threads that give way to what clients wait for.
 //! - `xml`: texts as nodes, and XPath.
 //! - `physical`: the tree as a DataFusion `PhysicalExpr`.
 //!
-//! Invariant: a value of a [`FieldType`] is always held in the Arrow type [`FieldType::arrow`] names.
+//! Invariant: a value of a [`FieldType`] is always held in the Arrow type [`FieldType::arrow`] names, or in a dictionary of that type.
 
 pub mod array;
 pub mod background;
 pub mod batch;
+pub mod coded;
 pub mod context;
 pub mod error;
 pub mod eval;

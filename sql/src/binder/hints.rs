@@ -1,5 +1,5 @@
 //! Optimizer hints of a SELECT: about its joins (`STRAIGHT_JOIN`, `JOIN_FIXED_ORDER()`, `JOIN_ORDER(t, …)`, `JOIN_PREFIX(t, …)`,
-//! `LEADING(t, …)`, `HASH_JOIN(t, …)`, `INL_JOIN(t, …)`, `INL_HASH_JOIN(t, …)`) and its indexes (`INDEX(t i, …)`, `NO_INDEX(t i, …)` and their
+//! `LEADING(t, …)`, `HASH_JOIN(t, …)`, `MERGE_JOIN(t, …)`, `INL_JOIN(t, …)`, `INL_HASH_JOIN(t, …)`) and its indexes (`INDEX(t i, …)`, `NO_INDEX(t i, …)` and their
 //! like). The others have nothing to choose here. Names that are none of the block's tables and indexes are warnings.
 
 use rutile_expr::context::{Level, Warnings};
@@ -29,6 +29,7 @@ pub(super) fn apply(mut plan: LogicalPlan, select: &ast::Select, warnings: &Warn
             "JOIN_FIXED_ORDER" | "STRAIGHT_JOIN" => straighten(&mut plan),
             "JOIN_ORDER" | "JOIN_PREFIX" | "LEADING" => plan = lead(plan, &tables),
             "HASH_JOIN" | "BNL" => set_method(&mut plan, &tables, JoinMethod::Hash),
+            "MERGE_JOIN" => set_method(&mut plan, &tables, JoinMethod::Merge),
             "INL_JOIN" | "TIDB_INLJ" | "INL_HASH_JOIN" => set_method(&mut plan, &tables, JoinMethod::Index),
             "INDEX" | "JOIN_INDEX" => choose_indexes(&mut plan, hint, IndexHintKind::Force, warnings),
             "NO_INDEX" | "NO_JOIN_INDEX" => choose_indexes(&mut plan, hint, IndexHintKind::Ignore, warnings),

@@ -1,8 +1,8 @@
 //! GROUP BY, DISTINCT and aggregate functions, in one stage or in two.
 
-use std::collections::HashSet;
 use std::sync::Arc;
 
+use ahash::AHashSet;
 use arrow::array::{Array, ArrayRef, UInt32Array};
 use arrow::compute::{concat_batches, take};
 use arrow::datatypes::SchemaRef as ArrowSchemaRef;
@@ -70,7 +70,7 @@ fn distinct_of(
     let values =
         node.group.iter().map(|expr| Ok(expr.eval(&ctx.eval, batch)?)).collect::<Result<Vec<_>>>()?;
     let rows = keys(&node.group, &values, batch, ctx)?;
-    let mut seen = HashSet::with_capacity(rows.num_rows());
+    let mut seen = AHashSet::with_capacity(rows.num_rows());
     let first: UInt32Array =
         (0..rows.num_rows()).filter(|at| seen.insert(rows.row(*at).data())).map(|at| at as u32).collect();
     let columns = values.iter().map(|value| take(value, &first, None)).collect::<Result<Vec<_>, _>>()?;
@@ -112,12 +112,16 @@ fn grouped(
         Some(input) => input,
         None => builder::open(&node.input, ctx)?,
     };
-    let input = operator::input(input, input_schema);
-    let rows = operator::run(grouping.operator(node.stage, input)?, ctx.task())?;
+    let order = grouping.order().to_vec();
+    let rows = match node.streams {
+        true => grouping.streamed(node.stage, operator::batches(input))?.map_err(Error::from).boxed(),
+        false => {
+            operator::run(grouping.operator(node.stage, operator::input(input, input_schema))?, ctx.task())?
+        }
+    };
     if node.stage == Stage::Partial {
         return Ok(rows);
     }
-    let order = grouping.order().to_vec();
     Ok(rows
         .map(move |batch| {
             let batch = batch?;

@@ -46,6 +46,11 @@ pub struct StoreWork {
     pub scanned_keys: u64,
     /// Of them, those whose columns were decoded already.
     pub kept_keys: u64,
+    /// Of these, those that came from files, and those of blocks in which no row could pass.
+    pub filed_keys: u64,
+    pub skipped_keys: u64,
+    /// Requests whose earlier answers still held.
+    pub kept_answers: u64,
     pub returned_rows: u64,
     /// Bytes of answers.
     pub bytes: u64,
@@ -107,12 +112,15 @@ impl Measure {
         let own = format!("time:{:?}, loops:{}", self.time, self.batches);
         let Some(work) = self.stores else { return own };
         format!(
-            "{own}, regions:{}, requests:{}, retries:{}, scanned keys:{}, kept keys:{}, returned rows:{}, bytes:{}, store time:{:?}",
+            "{own}, regions:{}, requests:{}, retries:{}, kept answers:{}, scanned keys:{}, kept keys:{}, from files:{}, skipped:{}, returned rows:{}, bytes:{}, store time:{:?}",
             work.regions,
             work.requests,
             work.retries,
+            work.kept_answers,
             work.scanned_keys,
             work.kept_keys,
+            work.filed_keys,
+            work.skipped_keys,
             work.returned_rows,
             work.bytes,
             Duration::from_nanos(work.store_time_ns)

@@ -16,7 +16,9 @@ use rutile_proto::copr;
 
 use super::explain::{Originals, StoreWork};
 use super::row_batch::{entries_spec, rows_spec};
-use super::{ExecContext, RowStream, aggregate, builder, filter, key_ranges, limit, partitions};
+use super::{
+    ExecContext, RowStream, aggregate, builder, filter, key_ranges, limit, partitions, table_reader,
+};
 use crate::catalog::model::HandleKind;
 use crate::error::{Error, Result};
 use crate::plan::logical::{AggregateCall, LimitClause};
@@ -24,6 +26,9 @@ use crate::plan::physical::{Gather, PhysicalNode, PhysicalPlan, TableAccess};
 
 /// Rows of a region's first page where few rows are wanted.
 const FIRST_PAGE_ROWS: u64 = 256;
+
+/// The first so many rows of a range are read here, however long it is.
+const FIRST_ROWS_HERE_MAX: usize = 32;
 
 /// Ranges of so few handles are read here, whatever was expected when the plan was made.
 const HANDLES_HERE_MAX: u64 = 512;
@@ -34,6 +39,9 @@ const RANGES_HERE_MAX: usize = 4;
 /// Whether the chain runs here in this execution, as far as that is known before it reads.
 pub(super) fn runs_here(gather: &Gather, ctx: &ExecContext) -> Result<bool> {
     if !ctx.statement.settings.coprocessor {
+        return Ok(true);
+    }
+    if first_rows(&gather.input, usize::MAX, ctx)? <= FIRST_ROWS_HERE_MAX {
         return Ok(true);
     }
     let mut leaf = &*gather.input;
@@ -53,6 +61,12 @@ pub(super) fn runs_here(gather: &Gather, ctx: &ExecContext) -> Result<bool> {
         }
         _ => return Ok(false),
     };
+    if let PhysicalNode::TableReader(reader) = &leaf.node
+        && ranges.len() as u64 <= HANDLES_HERE_MAX
+        && table_reader::single_rows(reader, &ranges).is_some()
+    {
+        return Ok(true);
+    }
     if gather.looks_up {
         return Ok(!is_worth_asking(&ranges, ctx));
     }
@@ -67,6 +81,21 @@ pub(super) fn runs_here(gather: &Gather, ctx: &ExecContext) -> Result<bool> {
     });
     let handles = spans.try_fold(0u64, |sum: u64, span| Some(sum.saturating_add(span?)));
     Ok(handles.is_some_and(|handles| handles <= HANDLES_HERE_MAX))
+}
+
+/// How many rows a chain looks at to give so many; `usize::MAX` where it may be all.
+fn first_rows(plan: &PhysicalPlan, wanted: usize, ctx: &ExecContext) -> Result<usize> {
+    let within = |clause: Option<&LimitClause>| match clause {
+        Some(clause) => Ok(wanted.min(limit::bounds(clause, &ctx.eval)?.fetch())),
+        None => Ok::<_, Error>(wanted),
+    };
+    match &plan.node {
+        PhysicalNode::Project { input, .. } => first_rows(input, wanted, ctx),
+        PhysicalNode::Limit { input, limit } => first_rows(input, within(Some(limit))?, ctx),
+        PhysicalNode::TableReader(reader) if reader.filter.is_empty() => within(reader.limit.as_ref()),
+        PhysicalNode::IndexReader(reader) if reader.filter.is_empty() => within(reader.limit.as_ref()),
+        _ => Ok(usize::MAX),
+    }
 }
 
 /// Whether ranges of which each holds few rows are better read by the stores, all in one request.
@@ -120,6 +149,7 @@ pub(super) fn computation(plan: &StorePlan, keep_order: bool, ctx: &ExecContext)
         keep_order,
         concurrency: settings.scan_concurrency,
         first_page_rows: 0,
+        takes_kept_answers: settings.result_cache && plan.is_repeatable(),
     }
 }
 
@@ -194,7 +224,7 @@ fn chain(plan: &PhysicalPlan, steps: &mut Vec<Step>, ctx: &ExecContext) -> Resul
         PhysicalNode::Aggregate(node) => {
             let below = chain(&node.input, steps, ctx)?;
             let calls = node.calls.iter().map(AggregateCall::resolvable).collect();
-            steps.push(Step::Aggregate { group: node.group.clone(), calls });
+            steps.push(Step::Aggregate { group: node.group.clone(), calls, streams: node.streams });
             Ok(below)
         }
         PhysicalNode::Sort { input, keys, limit } => {
@@ -240,13 +270,13 @@ impl Gathering {
             let page = self.computing.next_page().await?;
             self.note(page.is_none());
             let Some(page) = page else { return Ok(None) };
-            let answer = copr::Answer::decode(page)
+            let answer = copr::Answer::decode(page.data)
                 .map_err(|e| Error::internal(format!("a store's answer cannot be read: {e}")))?;
-            self.take(answer)?;
+            self.take(answer, page.was_kept)?;
         }
     }
 
-    fn take(&mut self, answer: copr::Answer) -> Result<()> {
+    fn take(&mut self, answer: copr::Answer, was_kept: bool) -> Result<()> {
         let warnings: &Warnings = &self.ctx.eval.warnings;
         wire::add_warnings(warnings, answer.warnings, answer.warning_count);
         if let Some(error) = answer.error {
@@ -257,7 +287,13 @@ impl Gathering {
         }
         if let (Some(profile), Some(summary)) = (&self.ctx.profile, answer.summary) {
             profile.add_store_work(self.node, |work: &mut StoreWork| {
+                if was_kept {
+                    work.kept_answers += 1;
+                    return;
+                }
                 work.scanned_keys += summary.scanned_keys;
+                work.filed_keys += summary.filed_keys;
+                work.skipped_keys += summary.skipped_keys;
                 work.kept_keys += summary.kept_keys;
                 work.returned_rows += summary.returned_rows;
                 work.store_time_ns += summary.time_ns;

@@ -1,17 +1,20 @@
 //! Handles from an index, then their rows.
+//!
+//! Few rows are fetched as they are. Many are looked up by the stores that hold them, which send the wanted columns of those that pass the filter.
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
 
 use arrow::array::AsArray;
+use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use rutile_client::{KeyRange, KvPair, ReadView};
 use rutile_expr::Reservation;
-use rutile_expr::store_plan::StorePlan;
+use rutile_expr::store_plan::{Step, StorePlan, can_run_in_store};
 
-use super::row_batch::{BatchDecoder, row_keys_spec};
+use super::row_batch::{BatchDecoder, row_keys_spec, rows_spec};
 use super::row_fetch::RowFetch;
 use super::table_reader::{Pages, left};
 use super::{ExecContext, RowStream, filter, gather, key_ranges, limit};
@@ -23,7 +26,9 @@ use crate::table::index::handle_of_entry;
 use crate::table::row::{row_key, table_of_key};
 
 /// Rows that are worth a request.
-const FETCHED_MIN: usize = 1024;
+const FETCHED_MIN: usize = 8192;
+/// Rows that are worth a plan.
+const COMPUTED_MIN: usize = 256;
 /// What remembering a row takes beside its key.
 const SEEN_BYTES: usize = 48;
 
@@ -53,11 +58,18 @@ pub(super) fn open(reader: &IndexLookup, plan: &PhysicalPlan, ctx: &ExecContext)
     let first = source(Some(&reader.index), &reader.conditions);
     let also = reader.also.iter().map(|read| source(read.index.as_ref(), &read.conditions));
     let sources = std::iter::once(first).chain(also).collect::<Result<VecDeque<_>>>()?;
+    // The rows of a single range come in the index's order even where nobody has asked for it, as they do from MySQL.
+    let in_stores = sources.iter().all(|source| matches!(source.entries, Entries::Asked(_)))
+        || (in_any_order && reader.is_summed_up);
+    let in_stores =
+        in_stores && ctx.statement.settings.coprocessor && reader.filter.iter().all(can_run_in_store);
     let state = Reading {
         reader: reader.clone(),
         decoder,
         sources,
         fetch: RowFetch::default(),
+        computed: None,
+        in_stores: in_stores.then(|| plan.schema.arrow()),
         node: ctx.profile.as_ref().map_or(0, |profile| profile.key(plan)),
         ctx: ctx.clone(),
         left: left(bounds),
@@ -94,6 +106,10 @@ struct Reading {
     sources: VecDeque<Source>,
     /// The rows of the last page of entries.
     fetch: RowFetch,
+    /// The same where the stores look them up,
+    computed: Option<RowStream>,
+    /// which they can if the order does not matter: the schema of what they give.
+    in_stores: Option<SchemaRef>,
     /// By which EXPLAIN ANALYZE knows the reader.
     node: usize,
     ctx: ExecContext,
@@ -107,10 +123,20 @@ impl Reading {
     async fn next(&mut self) -> Result<Option<RecordBatch>> {
         while self.left > 0 {
             self.ctx.statement.check_cancelled()?;
+            if let Some(rows) = &mut self.computed {
+                match rows.try_next().await? {
+                    None => self.computed = None,
+                    batch => return Ok(batch),
+                }
+            }
             let view = self.ctx.view(&self.reader.access).await?;
             let Some(rows) = self.fetch.next(&view).await? else {
                 let Some(keys) = self.next_keys(&view).await? else { return Ok(None) };
-                self.fetch = RowFetch::of(self.once(keys)?);
+                let keys = self.once(keys)?;
+                self.computed = self.ask_stores(&keys, &view)?;
+                if self.computed.is_none() {
+                    self.fetch = RowFetch::of(keys);
+                }
                 continue;
             };
             let batch = self.decoder.decode(&rows)?;
@@ -122,6 +148,25 @@ impl Reading {
             }
         }
         Ok(None)
+    }
+
+    /// The rows of many keys as their stores give them; `None` where they have to be fetched.
+    fn ask_stores(&self, keys: &[Bytes], view: &ReadView) -> Result<Option<RowStream>> {
+        let Some(schema) = self.in_stores.clone().filter(|_| keys.len() >= COMPUTED_MIN) else {
+            return Ok(None);
+        };
+        let mut keys: Vec<&Bytes> = keys.iter().collect();
+        keys.sort_unstable();
+        keys.dedup();
+        let range = |key: &Bytes| KeyRange::new(key.clone(), [&key[..], &[0]].concat());
+        let ranges: Vec<KeyRange> = keys.into_iter().map(range).collect();
+        if view.is_known_here_only(&ranges) {
+            return Ok(None);
+        }
+        let scan = rows_spec(&self.reader.access, &self.ctx.eval)?;
+        let plan = StorePlan { scan, desc: false, steps: vec![Step::Filter(self.reader.filter.clone())] };
+        let job = gather::computation(&plan, true, &self.ctx);
+        Ok(Some(gather::computed(view, ranges, job, schema, self.node, &self.ctx)))
     }
 
     /// The keys of the next entries' rows.

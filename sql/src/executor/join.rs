@@ -1,14 +1,17 @@
-//! Joins: by hash where there is an equality, else by looping over one side held in memory.
+//! Joins: by hash or by merging where there is an equality, else by looping over one side held in memory.
 
 use std::sync::Arc;
 
 use arrow::array::{Array, BooleanArray};
+use arrow::compute::SortOptions;
 use arrow::datatypes::Schema as ArrowSchema;
 use arrow::record_batch::RecordBatch;
 use datafusion_common::{JoinSide, JoinType, NullEquality};
 use datafusion_physical_plan::ExecutionPlan;
-use datafusion_physical_plan::joins::utils::{ColumnIndex, JoinFilter};
-use datafusion_physical_plan::joins::{CrossJoinExec, HashJoinExec, NestedLoopJoinExec, PartitionMode};
+use datafusion_physical_plan::joins::utils::{ColumnIndex, JoinFilter, JoinOn};
+use datafusion_physical_plan::joins::{
+    CrossJoinExec, HashJoinExec, NestedLoopJoinExec, PartitionMode, SortMergeJoinExec,
+};
 use futures::{StreamExt, TryStreamExt};
 use rutile_expr::Expr;
 use rutile_expr::physical::PhysicalExpression;
@@ -26,6 +29,9 @@ use crate::plan::physical::{HashJoin, LoopJoin, PhysicalPlan};
 const LOOP_ROWS_MAX: usize = 64;
 
 pub(super) fn hash_join(join: &HashJoin, plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
+    if join.merges {
+        return merged(join, &plan.schema, ctx);
+    }
     let (kept, read) = join.kept_and_read();
     let kept = builder::open(kept, ctx)?;
     if join.lookup.is_none() && join.key_sets.is_empty() {
@@ -84,12 +90,7 @@ pub(super) fn in_memory(
     let (kept_plan, read_plan) = join.kept_and_read();
     let kept = operator::input(kept, kept_plan.schema.arrow());
     let read = operator::input(read, read_plan.schema.arrow());
-    // Bare columns go by the names of their inputs.
-    let key = |expr: &Expr, side: &PhysicalPlan| {
-        PhysicalExpression::over(expr.clone(), &side.schema.arrow(), &ctx.eval)
-    };
-    let mut on: Vec<_> =
-        join.on.iter().map(|(l, r)| (key(l, join.left.as_ref()), key(r, join.right.as_ref()))).collect();
+    let mut on = keys(join, ctx);
     let mut sides = [(&*join.left, JoinSide::Left), (&*join.right, JoinSide::Right)];
     let mut kind = join_type(join.kind);
     if join.build_right {
@@ -106,6 +107,26 @@ pub(super) fn in_memory(
     let mode = PartitionMode::CollectLeft;
     // DataFusion keeps the left side in memory.
     let operator = HashJoinExec::try_new(kept, read, on, residual, &kind, None, mode, nulls, null_aware)?;
+    output(Arc::new(operator), schema, ctx)
+}
+
+/// What the left and the right side are joined on.
+fn keys(join: &HashJoin, ctx: &ExecContext) -> JoinOn {
+    // Bare columns go by the names of their inputs.
+    let key = |expr: &Expr, side: &PhysicalPlan| {
+        PhysicalExpression::over(expr.clone(), &side.schema.arrow(), &ctx.eval)
+    };
+    join.on.iter().map(|(l, r)| (key(l, &join.left), key(r, &join.right))).collect()
+}
+
+/// Joins two sides that come in the order of their keys.
+fn merged(join: &HashJoin, schema: &SchemaRef, ctx: &ExecContext) -> Result<RowStream> {
+    let left = operator::input(builder::open(&join.left, ctx)?, join.left.schema.arrow());
+    let right = operator::input(builder::open(&join.right, ctx)?, join.right.schema.arrow());
+    let residual = join_filter(&join.filter, &join.left, &join.right, ctx);
+    let order = vec![SortOptions { descending: false, nulls_first: true }; join.on.len()];
+    let (kind, nulls) = (join_type(join.kind), NullEquality::NullEqualsNothing);
+    let operator = SortMergeJoinExec::try_new(left, right, keys(join, ctx), residual, kind, order, nulls)?;
     output(Arc::new(operator), schema, ctx)
 }
 

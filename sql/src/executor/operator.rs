@@ -9,6 +9,7 @@ use datafusion_physical_expr_common::sort_expr::PhysicalSortExpr;
 use datafusion_physical_plan::ExecutionPlan;
 use futures::StreamExt;
 pub use rutile_expr::operator::{BATCH_ROWS_MAX, sort_context, task_context};
+use rutile_expr::store_plan::pipeline::Batches;
 
 use super::RowStream;
 use crate::error::{Error, Result};
@@ -27,13 +28,16 @@ pub fn first_rows(
     fetch: Option<usize>,
     task: &Arc<TaskContext>,
 ) -> Result<RowStream> {
-    let rows = rows.map(|batch| batch.map_err(DataFusionError::from)).boxed();
-    let sorted = rutile_expr::operator::first_rows(rows, &schema, ordering, fetch, task)?;
+    let sorted = rutile_expr::operator::first_rows(batches(rows), &schema, ordering, fetch, task)?;
     Ok(sorted.map(|batch| batch.map_err(Error::from)).boxed())
 }
 
 /// A stream as an operator's input. It can be read once.
 pub fn input(stream: RowStream, schema: SchemaRef) -> Arc<dyn ExecutionPlan> {
-    let stream = stream.map(|batch| batch.map_err(DataFusionError::from)).boxed();
-    rutile_expr::operator::input(stream, schema)
+    rutile_expr::operator::input(batches(stream), schema)
+}
+
+/// The same rows with DataFusion's errors.
+pub fn batches(rows: RowStream) -> Batches {
+    rows.map(|batch| batch.map_err(DataFusionError::from)).boxed()
 }

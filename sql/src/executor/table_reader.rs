@@ -6,21 +6,24 @@ use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
 use futures::StreamExt;
 use rutile_client::{KeyRange, KvPair, ReadView, ScanOptions, Scanner};
+use rutile_expr::index_key;
 
 use super::limit::{self, Bounds};
 use super::row_batch::BatchDecoder;
 use super::row_fetch::RowFetch;
 use super::{ExecContext, RowStream, filter, key_ranges};
+use crate::catalog::model::HandleKind;
 use crate::error::{Error, Result};
 use crate::plan::SchemaRef;
 use crate::plan::physical::TableReader;
+use crate::table::index::key_part;
 use crate::table::row::{PREFIX_LEN, table_of_key};
 
 pub(super) fn open(reader: &TableReader, schema: &SchemaRef, ctx: &ExecContext) -> Result<RowStream> {
     let ranges = key_ranges::of_table(&reader.access, &reader.conditions, &ctx.eval)?;
     let bounds = reader.limit.as_ref().map(|clause| limit::bounds(clause, &ctx.eval)).transpose()?;
     let decoder = BatchDecoder::of_rows(&reader.access, schema.arrow(), &ctx.eval, 64)?;
-    let rows = match single_rows(&ranges).filter(|_| !reader.keep_order && bounds.is_none()) {
+    let rows = match single_rows(reader, &ranges) {
         Some(keys) => Rows::Keys(RowFetch::of(keys)),
         None => {
             let bounds = bounds.filter(|_| reader.filter.is_empty());
@@ -40,7 +43,22 @@ pub(super) fn left(bounds: Option<Bounds>) -> usize {
 }
 
 /// The keys of several ranges that hold one row each at most; these are read together.
-fn single_rows(ranges: &VecDeque<KeyRange>) -> Option<Vec<Bytes>> {
+pub(super) fn single_rows(reader: &TableReader, ranges: &VecDeque<KeyRange>) -> Option<Vec<Bytes>> {
+    if ranges.len() < 2 || reader.keep_order || reader.limit.is_some() {
+        return None;
+    }
+    let table = &reader.access.table;
+    if let (HandleKind::Common, Some(primary)) = (&table.handle, table.primary()) {
+        let key = |range: &KeyRange| {
+            let mut rest = range.start.get(PREFIX_LEN..)?;
+            for part in &primary.columns {
+                let part = key_part(table.columns[part.offset].key_type(), part);
+                rest = rest.get(index_key::encoded_len(rest, &part).ok()?..)?;
+            }
+            (rest.is_empty() && range.end <= KeyRange::prefix(&range.start).end).then(|| range.start.clone())
+        };
+        return ranges.iter().map(key).collect();
+    }
     let handle = |key: &Bytes| {
         let handle = key.get(PREFIX_LEN..)?;
         Some(u64::from_be_bytes(handle.try_into().ok()?))
@@ -49,7 +67,7 @@ fn single_rows(ranges: &VecDeque<KeyRange>) -> Option<Vec<Bytes>> {
         let next = handle(&range.start)?.checked_add(1);
         (next.is_some() && next == handle(&range.end)).then(|| range.start.clone())
     };
-    if ranges.len() > 1 { ranges.iter().map(key).collect() } else { None }
+    ranges.iter().map(key).collect()
 }
 
 /// Where the rows are.

@@ -28,6 +28,10 @@ const LOOKUP_COST_PER_ROW_NEAR: f64 = 2.0;
 const RANGE_COST: f64 = 50.0;
 /// Of one of many rows that are fetched by their keys.
 const FETCH_COST: f64 = 25.0;
+/// Costs count scanned rows. Larger tables are scanned from kept columns, by several threads, while their look-ups miss every cache:
+const KEPT_ROWS_MIN: f64 = 200_000.0;
+/// these weigh up to so many times more.
+const KEPT_GAIN_MAX: f64 = 8.0;
 /// Of a query that wants few rows, so many.
 const ROWS_WANTED: f64 = 100.0;
 
@@ -295,7 +299,7 @@ pub fn lookup(scan: &Scan, conditions: &[Expr], outer: &Schema) -> Option<(Path,
         let is_point = index.is_none() && matches!(scan.table.handle, HandleKind::Int { .. });
         let per_key = if is_point { 0.0 } else { RANGE_COST };
         let per_row = if is_point || (index.is_some() && !covering) { FETCH_COST } else { 1.0 };
-        let cost = per_key + rows * per_row;
+        let cost = (per_key + rows * per_row) * (scan.stats.rows / KEPT_ROWS_MIN).clamp(1.0, KEPT_GAIN_MAX);
         if best.as_ref().is_some_and(|(path, _)| path.cost <= cost) {
             return;
         }

@@ -74,7 +74,7 @@ pub fn way(schema: &Schema, inner: &LogicalPlan, conditions: &[Expr]) -> Option<
         .collect::<Option<Vec<_>>>()
         .unwrap_or_default();
     let scan = table(inner)?;
-    let forbidden = scan.join_method == Some(JoinMethod::Hash);
+    let forbidden = matches!(scan.join_method, Some(JoinMethod::Hash | JoinMethod::Merge));
     if forbidden || access_path::point_keys(scan).is_some() {
         return None;
     }
@@ -83,6 +83,11 @@ pub fn way(schema: &Schema, inner: &LogicalPlan, conditions: &[Expr]) -> Option<
     let alone = access_path::choose(scan, &[], false).cost;
     let rows_max = alone / path.cost;
     Some(Way { path, keys, rows_max })
+}
+
+/// How a hint wants the table of a plan to be joined.
+pub fn hinted(plan: &LogicalPlan) -> Option<JoinMethod> {
+    table(plan)?.join_method
 }
 
 /// What reading a plan's table as a whole costs; `None` where it reads none, or several.

@@ -20,6 +20,7 @@ const PART_LEFT_MAX: f64 = 0.8;
 pub fn add(plan: &mut PhysicalPlan, next_slot: &mut usize) {
     let rows = plan.rows;
     if let PhysicalNode::HashJoin(join) = &mut plan.node
+        && !join.merges
         && join.reads_for_partners_only()
         && !join.null_equal
         && rows < join.kept_and_read().1.rows * PART_LEFT_MAX

@@ -15,6 +15,7 @@ mod index_join;
 mod join_graph;
 mod join_key;
 pub mod join_order;
+mod key_order;
 mod key_sets;
 mod physical;
 mod push_to_stores;

@@ -8,12 +8,13 @@ use rutile_expr::Expr;
 use super::access_path::{self, Path, TABLE_ROWS_GUESS};
 use super::cardinality::Estimates;
 use super::index_join::{self, Choice, LOOKUP_ROWS_MAX};
+use super::key_order;
 use crate::error::{Error, Result};
 use crate::plan::ApplyKind;
 use crate::plan::exprs::same_expr;
 use crate::plan::logical::{
-    Aggregate, AggregateCall, Apply, CteRead, Join, JoinKind, JsonTable, LimitClause, LockedTable,
-    LogicalPlan, Recursion, Scan, SortKey, Window,
+    Aggregate, AggregateCall, Apply, CteRead, Join, JoinKind, JoinMethod, JsonTable, LimitClause,
+    LockedTable, LogicalPlan, Recursion, Scan, SortKey, Window,
 };
 use crate::plan::physical::{
     AggregateNode, Apply as PhysicalApply, BatchPointGet, CteRead as PhysicalCteRead, HashJoin, IndexJoin,
@@ -22,6 +23,9 @@ use crate::plan::physical::{
     TableReader, Window as PhysicalWindow,
 };
 use crate::plan::schema::{Schema, SchemaRef};
+
+/// A hash table of more rows is worth avoiding, and the set of their keys would say little.
+const HASHED_ROWS_MAX: f64 = 1e6;
 
 /// The physical plan of a logical one.
 pub fn plan(logical: &LogicalPlan) -> Result<PhysicalPlan> {
@@ -81,7 +85,7 @@ fn node<'p>(
         LogicalPlan::Join(join) => join_node(join, estimates.rows(logical), estimates)?,
         LogicalPlan::Aggregate(aggregate) => {
             let input = node(&aggregate.input, &wanted.all(), estimates)?.0;
-            aggregate_node(aggregate, input, estimates.rows(logical))?
+            aggregate_node(aggregate, input, wanted, estimates.rows(logical))?
         }
         LogicalPlan::Distinct { input } => distinct(node(input, &wanted.all(), estimates)?.0),
         LogicalPlan::Union { inputs, schema } => {
@@ -309,11 +313,22 @@ fn distinct(input: PhysicalPlan) -> PhysicalPlan {
     let group =
         schema.columns.iter().enumerate().map(|(i, c)| Expr::column(i, &c.name, c.ty.clone())).collect();
     let rows = input.rows;
-    let aggregate = AggregateNode { stage: Stage::Whole, input: Box::new(input), group, calls: Vec::new() };
+    let aggregate = AggregateNode {
+        stage: Stage::Whole,
+        input: Box::new(input),
+        group,
+        calls: Vec::new(),
+        streams: false,
+    };
     PhysicalPlan { node: PhysicalNode::Aggregate(aggregate), schema, rows }
 }
 
-fn aggregate_node(aggregate: &Aggregate, input: PhysicalPlan, rows: f64) -> Result<PhysicalPlan> {
+fn aggregate_node(
+    aggregate: &Aggregate,
+    mut input: PhysicalPlan,
+    wanted: &Wanted,
+    rows: f64,
+) -> Result<PhysicalPlan> {
     let group = place_all(&aggregate.group, &input.schema)?;
     let mut calls = Vec::with_capacity(aggregate.calls.len());
     for call in &aggregate.calls {
@@ -321,7 +336,9 @@ fn aggregate_node(aggregate: &Aggregate, input: PhysicalPlan, rows: f64) -> Resu
         let order_by = sort_keys(&call.order_by, &input.schema)?;
         calls.push(AggregateCall { args, order_by, ..call.clone() });
     }
-    let node = AggregateNode { stage: Stage::Whole, input: Box::new(input), group, calls };
+    // Keys that are looked up come in any order.
+    let streams = wanted.path.is_none() && key_order::group(&mut input, &group);
+    let node = AggregateNode { stage: Stage::Whole, input: Box::new(input), group, calls, streams };
     Ok(PhysicalPlan { node: PhysicalNode::Aggregate(node), schema: aggregate.schema.clone(), rows })
 }
 
@@ -472,8 +489,14 @@ fn hash_or_loop<'p>(join: &'p Join, estimates: &Estimates<'p>) -> Result<Physica
             build_right,
             lookup: None,
             key_sets: Vec::new(),
+            merges: false,
         };
-        if join.reads_for_partners_only() && !null_equal {
+        let is_large = join.kept_and_read().0.rows > HASHED_ROWS_MAX;
+        let hinted = index_join::hinted(logical.0).or(index_join::hinted(logical.1));
+        if hinted.map_or(is_large, |method| method == JoinMethod::Merge) {
+            key_order::merge(&mut join);
+        }
+        if join.reads_for_partners_only() && !null_equal && !join.merges {
             let (kept, read) = if build_right { (logical.1, logical.0) } else { logical };
             join.lookup = lookup(kept, read, &join.kept_and_read().0.schema, conditions, estimates)?;
         }
@@ -622,6 +645,7 @@ fn reader(scan: &Scan, access: TableAccess, path: Path, wanted: &Wanted) -> Resu
             index,
             conditions,
             also: path.also,
+            is_summed_up: false,
             filter,
             desc,
             keep_order,

@@ -166,14 +166,17 @@ fn aggregate(node: AggregateNode, whole: impl Fn(PhysicalNode) -> PhysicalPlan) 
     let input = *node.input;
     match input.node {
         PhysicalNode::Gather(gather) if can && takes_more(&gather) => {
-            let how = Gathered::in_any_order(&gather);
-            let (group, calls) = (node.group.clone(), node.calls.clone());
-            let partial = AggregateNode { stage: Stage::Partial, input: gather.input, group, calls };
+            let (group, calls, streams) = (node.group.clone(), node.calls.clone(), node.streams);
+            let how = Gathered { keep_order: streams, ..Gathered::of(&gather) };
+            let partial = AggregateNode { stage: Stage::Partial, input: gather.input, group, calls, streams };
             let partial = whole(PhysicalNode::Aggregate(partial));
             let input = Box::new(gathered(partial, true, how));
             whole(PhysicalNode::Aggregate(AggregateNode { stage: Stage::Final, input, ..node }))
         }
-        below => {
+        mut below => {
+            if let PhysicalNode::IndexLookup(lookup) = &mut below {
+                lookup.is_summed_up = can;
+            }
             let input = Box::new(PhysicalPlan { node: below, ..input });
             whole(PhysicalNode::Aggregate(AggregateNode { input, ..node }))
         }

@@ -43,6 +43,7 @@ const HINTS: &[(&str, Form)] = &[
     ("LEADING", Form::Order),
     ("MAX_EXECUTION_TIME", Form::Number),
     ("MERGE", Form::Tables),
+    ("MERGE_JOIN", Form::Tables),
     ("MRR", Form::Indexes),
     ("NO_BKA", Form::Tables),
     ("NO_BNL", Form::Tables),

@@ -206,7 +206,7 @@ fn facts(plan: &PhysicalPlan) -> (&'static str, String, String) {
                 format!("up to {} rows look up by:{}", lookup.rows_max, exprs(&lookup.keys))
             });
             (
-                "HashJoin",
+                if join.merges { "MergeJoin" } else { "HashJoin" },
                 String::new(),
                 joined([join_kind(join.kind).into(), format!("equal:[{on}]"), filter(&join.filter), lookup]),
             )
@@ -238,7 +238,11 @@ fn facts(plan: &PhysicalPlan) -> (&'static str, String, String) {
                 Stage::Partial => "partial".to_owned(),
                 Stage::Final => "final".to_owned(),
             };
-            ("HashAgg", String::new(), joined([stage, group, calls]))
+            (
+                if aggregate.streams { "StreamAgg" } else { "HashAgg" },
+                String::new(),
+                joined([stage, group, calls]),
+            )
         }
         PhysicalNode::Sort { keys, limit, .. } => match limit {
             Some(limit) => ("TopN", String::new(), joined([sort_keys(keys), limit_text(limit)])),

@@ -231,6 +231,7 @@ pub fn row_key_type() -> FieldType {
 pub enum JoinMethod {
     Index,
     Hash,
+    Merge,
 }
 
 /// `USE | FORCE | IGNORE INDEX (…)`.

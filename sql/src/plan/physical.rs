@@ -166,6 +166,8 @@ pub struct IndexLookup {
     pub conditions: AccessConditions,
     /// More keys to find rows by; a row that several of them find comes once.
     pub also: Vec<KeyRead>,
+    /// Its rows go into groups, so that nobody sees their order.
+    pub is_summed_up: bool,
     pub filter: Vec<Expr>,
     pub desc: bool,
     pub keep_order: bool,
@@ -196,6 +198,8 @@ pub struct HashJoin {
     pub lookup: Option<Lookup>,
     /// Places of pairs in `on`, with the parameter that is to be the set of the kept side's keys while the other side is read.
     pub key_sets: Vec<(usize, usize)>,
+    /// A merge join instead: both sides come in the order of `on`, and none is kept.
+    pub merges: bool,
 }
 
 /// A side of a join, read by what the rows of the other side have.
@@ -231,6 +235,7 @@ impl HashJoin {
             build_right: self.build_right,
             lookup: None,
             key_sets: Vec::new(),
+            merges: self.merges,
         }
     }
 }
@@ -270,6 +275,8 @@ pub struct AggregateNode {
     pub input: Box<PhysicalPlan>,
     pub group: Vec<Expr>,
     pub calls: Vec<AggregateCall>,
+    /// Stream aggregation: the input comes in the order of the groups' keys.
+    pub streams: bool,
 }
 
 /// A chain over one reader. Where stores cannot do it (own writes of the transaction, the switch `rutile_coprocessor`), the same chain

@@ -394,6 +394,11 @@ impl Steps<'_> {
                 if !hash.filter.is_empty() {
                     let _ = write!(text, ", extra conditions: {}", self.condition(&hash.filter, &both));
                 }
+                if hash.merges {
+                    let text =
+                        text.replacen(kind, &kind.replace("hash", "merge").replace("Hash", "Merge"), 1);
+                    return join(&text, "merge").over([self.node(&hash.left), self.node(&hash.right)]);
+                }
                 let (probe, build) =
                     if hash.build_right { (&hash.left, &hash.right) } else { (&hash.right, &hash.left) };
                 let probe = self.node(probe);

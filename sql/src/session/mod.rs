@@ -602,6 +602,7 @@ impl Session {
             foreign_key_checks: settings.foreign_key_checks,
             unique_checks: settings.unique_checks,
             coprocessor: settings.coprocessor,
+            result_cache: settings.result_cache,
             scan_concurrency: settings.scan_concurrency,
             memory_quota_bytes: settings.memory_quota_bytes,
             recursion_depth_max: settings.recursion_depth_max,

@@ -361,6 +361,7 @@ pub const VARIABLES: &[Variable] = &[
     // Of this server: which replicas SELECT reads.
     both("rutile_replica_read", Enum(&["leader", "follower", "leader-and-follower"]), "leader"),
     // Of this server: regions that one scan reads at once.
+    both("rutile_result_cache", Bool, "ON"),
     both("rutile_scan_concurrency", UInt(1, 256), "8"),
     // A text whose values alone are new is not planned again.
     both("rutile_text_plan_cache", Bool, "ON"),

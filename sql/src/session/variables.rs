@@ -357,6 +357,8 @@ pub struct Derived {
     pub optimistic: bool,
     /// `rutile_coprocessor`
     pub coprocessor: bool,
+    /// `rutile_result_cache`
+    pub result_cache: bool,
     /// `rutile_scan_concurrency`
     pub scan_concurrency: usize,
     /// `rutile_mem_quota_query`
@@ -504,6 +506,7 @@ fn derive(get: &dyn Fn(&'static str) -> Value) -> Derived {
         read_only: get("transaction_read_only").is_on(),
         optimistic: get("rutile_txn_mode").as_str() == "optimistic",
         coprocessor: get("rutile_coprocessor").is_on(),
+        result_cache: get("rutile_result_cache").is_on(),
         scan_concurrency: number("rutile_scan_concurrency") as usize,
         memory_quota_bytes: number("rutile_mem_quota_query") as usize,
         recursion_depth_max: number("cte_max_recursion_depth"),

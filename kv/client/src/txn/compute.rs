@@ -1,8 +1,12 @@
 //! Plans sent to the stores that hold the rows: region by region, page by page, several regions at once.
+//!
+//! Where there are fewer regions than may be asked at once, a region's first page says where to cut the rest, and its parts are asked for side by side.
+//! Their pages come in the order of keys all the same.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Instant;
 
 use bytes::Bytes;
 use rutile_proto::{codec, coprocessor};
@@ -13,7 +17,7 @@ use crate::backoff::Backoff;
 use crate::error::{Error, Result};
 use crate::region_cache::Region;
 use crate::sender::Sent;
-use crate::txn::{KeyRange, Snapshot};
+use crate::txn::{KeyRange, Snapshot, results};
 
 /// Pages of a region that wait to be taken.
 const PAGES_AHEAD: usize = 2;
@@ -33,6 +37,16 @@ pub struct Computation {
     pub concurrency: usize,
     /// Rows of a region's first page; later ones double. 0 leaves it to the store.
     pub first_page_rows: u64,
+    /// Earlier answers to the same plan serve where their regions have not changed.
+    pub takes_kept_answers: bool,
+}
+
+/// One answer of a store.
+#[derive(Debug)]
+pub struct Page {
+    pub data: Bytes,
+    /// It was given earlier, and still holds.
+    pub was_kept: bool,
 }
 
 /// What a computation has cost so far.
@@ -48,7 +62,7 @@ pub struct ComputeStats {
 }
 
 enum Message {
-    Page(Bytes),
+    Page(Page),
     End,
     Failed(Error),
 }
@@ -94,8 +108,8 @@ impl Computing {
         &self.stats
     }
 
-    /// The next answer's data; `None` at the end.
-    pub async fn next_page(&mut self) -> Result<Option<Bytes>> {
+    /// The next answer; `None` at the end.
+    pub async fn next_page(&mut self) -> Result<Option<Page>> {
         if let Some(ranges) = self.ranges.take() {
             self.waiting = cut_by_region(&self.snapshot, ranges, self.job.desc).await?;
             self.stats.regions.store(self.waiting.len() as u64, Ordering::Relaxed);
@@ -118,7 +132,8 @@ impl Computing {
             };
             match received {
                 Some(Message::Page(page)) => {
-                    self.stats.bytes.fetch_add(page.len() as u64, Ordering::Relaxed);
+                    let moved = if page.was_kept { 0 } else { page.data.len() };
+                    self.stats.bytes.fetch_add(moved as u64, Ordering::Relaxed);
                     return Ok(Some(page));
                 }
                 Some(Message::End) => {
@@ -126,8 +141,7 @@ impl Computing {
                     self.running.pop_front();
                 }
                 Some(Message::Failed(error)) => return Err(error),
-                // Only a panic ends a task without a word.
-                None => return Err(Error::Coprocessor("a request was abandoned".to_owned())),
+                None => return Err(abandoned()),
             }
         }
     }
@@ -142,11 +156,13 @@ impl Computing {
             }
         };
         self.active += 1;
+        let regions = self.stats.regions.load(Ordering::Relaxed).max(1) as usize;
         let task = Task {
             snapshot: self.snapshot.clone(),
             job: Arc::clone(&self.job),
             stats: Arc::clone(&self.stats),
             page_rows: self.job.first_page_rows,
+            parts_max: if self.job.first_page_rows == 0 { self.job.concurrency / regions } else { 1 },
         };
         self.tasks.spawn(async move {
             let last = match task.run(ranges, &pages).await {
@@ -158,36 +174,78 @@ impl Computing {
     }
 }
 
+/// Only a panic ends a task without a word, and only who is gone takes no pages.
+fn abandoned() -> Error {
+    Error::Coprocessor("a request was abandoned".to_owned())
+}
+
 /// One region's share of the work, or what has become of the region.
+#[derive(Clone)]
 struct Task {
     snapshot: Snapshot,
     job: Arc<Computation>,
     stats: Arc<ComputeStats>,
     page_rows: u64,
+    /// Requests that it may have at once, until its first page has come.
+    parts_max: usize,
 }
 
 impl Task {
     async fn run(mut self, mut ranges: VecDeque<KeyRange>, pages: &mpsc::Sender<Message>) -> Result<()> {
+        let cuts = self.read(&mut ranges, pages).await?;
+        if cuts.is_empty() {
+            return Ok(());
+        }
+        let (mut running, mut parts) = (JoinSet::new(), Vec::new());
+        for cut in cuts.into_iter().map(Some).chain([None]) {
+            let (mut task, mut part) = (self.clone(), take_before(&mut ranges, cut, false));
+            let (sender, receiver) = mpsc::channel(PAGES_AHEAD);
+            running.spawn(async move {
+                let last = task.read(&mut part, &sender).await.map_or_else(Message::Failed, |_| Message::End);
+                let _ = sender.send(last).await;
+            });
+            parts.push(receiver);
+        }
+        for mut part in parts {
+            loop {
+                match part.recv().await.ok_or_else(abandoned)? {
+                    Message::End => break,
+                    Message::Failed(error) => return Err(error),
+                    page => pages.send(page).await.map_err(|_| abandoned())?,
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads ranges to their end, or until the store says where to cut what is left of them.
+    async fn read(
+        &mut self,
+        ranges: &mut VecDeque<KeyRange>,
+        pages: &mpsc::Sender<Message>,
+    ) -> Result<Vec<Bytes>> {
         let mut backoff = Backoff::new(Backoff::READ_MS);
         while !ranges.is_empty() {
-            let region = locate(&self.snapshot, &ranges, self.job.desc, &mut backoff).await?;
-            let within = take_within(&mut ranges, &region, self.job.desc)?;
+            let region = locate(&self.snapshot, ranges, self.job.desc, &mut backoff).await?;
+            let within = take_within(ranges, &region, self.job.desc)?;
             let Some(answer) = self.ask(&region, &within, &mut backoff).await? else {
                 self.stats.retries.fetch_add(1, Ordering::Relaxed);
-                give_back(&mut ranges, within);
+                give_back(ranges, within);
                 continue;
             };
             backoff = Backoff::new(Backoff::READ_MS);
             self.page_rows = (self.page_rows * 2).min(1 << 20);
             if let Some(covered) = answer.range {
                 let at = if self.job.desc { covered.start } else { covered.end };
-                give_back(&mut ranges, behind(within, &at, self.job.desc));
+                give_back(ranges, behind(within, &at, self.job.desc));
             }
-            if pages.send(Message::Page(answer.data)).await.is_err() {
-                return Ok(());
+            let page = Page { data: answer.data, was_kept: answer.is_cache_hit };
+            pages.send(Message::Page(page)).await.map_err(|_| abandoned())?;
+            if std::mem::take(&mut self.parts_max) > 1 && !answer.cuts.is_empty() {
+                return Ok(answer.cuts);
             }
         }
-        Ok(())
+        Ok(Vec::new())
     }
 
     /// `None`: the region moved, or a lock was in the way.
@@ -204,14 +262,21 @@ impl Task {
         if self.job.desc {
             sent.reverse();
         }
-        let request = coprocessor::Request {
+        let mut request = coprocessor::Request {
             tp: self.job.kind,
             data: self.job.plan.clone(),
             ranges: sent,
-            start_ts: self.snapshot.ts().0,
+            parts_max: self.parts_max as u32,
             paging_size: self.page_rows,
             ..coprocessor::Request::default()
         };
+        let (results, ts, begun) = (&self.snapshot.core().results, self.snapshot.ts(), Instant::now());
+        let question =
+            self.job.takes_kept_answers.then(|| results::question(region.id(), &request)).flatten();
+        let kept = question.as_ref().and_then(|question| results.get(question, ts));
+        request.start_ts = ts.0;
+        request.is_cache_enabled = question.is_some();
+        request.cache_if_match_version = kept.as_ref().map_or(0, |kept| kept.cache_last_version);
         self.stats.requests.fetch_add(1, Ordering::Relaxed);
         let (cluster, from) = (&self.snapshot.core().cluster, self.snapshot.from());
         let sent = cluster.read(region, request, from, |c| self.snapshot.adjust(c), backoff).await?;
@@ -222,6 +287,12 @@ impl Task {
         }
         if !answer.other_error.is_empty() {
             return Err(Error::Coprocessor(answer.other_error));
+        }
+        if let Some(kept) = kept.filter(|_| answer.is_cache_hit) {
+            return Ok(Some(coprocessor::Response { is_cache_hit: true, ..kept }));
+        }
+        if let Some(question) = question {
+            results.offer(question, ts, &answer, begun.elapsed());
         }
         Ok(Some(answer))
     }
@@ -255,6 +326,11 @@ fn bound(region: &Region, key: &[u8]) -> Result<Option<Bytes>> {
 /// Takes the ranges that lie in the region off the front, cutting the last where the region ends.
 fn take_within(ranges: &mut VecDeque<KeyRange>, region: &Region, desc: bool) -> Result<VecDeque<KeyRange>> {
     let far = if desc { bound(region, region.start_key())? } else { bound(region, region.end_key())? };
+    Ok(take_before(ranges, far, desc))
+}
+
+/// Takes what comes before a key in scan order off the front; all of it without a key.
+fn take_before(ranges: &mut VecDeque<KeyRange>, far: Option<Bytes>, desc: bool) -> VecDeque<KeyRange> {
     let mut within = VecDeque::new();
     while let Some(range) = ranges.pop_front() {
         let Some(far) = &far else {
@@ -277,7 +353,7 @@ fn take_within(ranges: &mut VecDeque<KeyRange>, region: &Region, desc: bool) -> 
         ranges.push_front(rest);
         break;
     }
-    Ok(within)
+    within
 }
 
 fn give_back(ranges: &mut VecDeque<KeyRange>, unread: VecDeque<KeyRange>) {

@@ -21,12 +21,13 @@ mod pessimistic;
 mod private;
 mod reads;
 mod resolver;
+mod results;
 mod scanner;
 mod snapshot;
 mod transaction;
 mod view;
 
-pub use compute::{Computation, ComputeStats, Computing};
+pub use compute::{Computation, ComputeStats, Computing, Page};
 pub use gate::CommitGate;
 pub use private::PrivateKeys;
 pub use scanner::Scanner;
@@ -39,6 +40,7 @@ const ANSWER_BYTES_MAX: u64 = 4 << 20;
 
 /// What every snapshot and transaction of a client shares.
 pub(crate) struct TxnCore {
+    pub(crate) results: Arc<results::Results>,
     pub cluster: Arc<Cluster>,
     pub resolver: Arc<resolver::LockResolver>,
     pub open: Arc<open::OpenTimestamps>,
@@ -49,7 +51,7 @@ pub(crate) struct TxnCore {
 impl TxnCore {
     pub fn new(cluster: Arc<Cluster>) -> Self {
         let resolver = Arc::new(resolver::LockResolver::new(cluster.clone()));
-        TxnCore { resolver, cluster, open: Arc::default(), private: None }
+        TxnCore { resolver, cluster, open: Arc::default(), results: Arc::default(), private: None }
     }
 
     /// Where a key lives that is not in the cluster.

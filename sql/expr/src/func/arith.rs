@@ -311,39 +311,46 @@ fn sides<'a, T: ArrowPrimitiveType>(
 fn zip<T: ArrowPrimitiveType>(
     a: &Side<'_, T>,
     b: &Side<'_, T>,
-    rows: usize,
     op: impl Fn(T::Native, T::Native) -> Option<T::Native>,
 ) -> Option<(Vec<T::Native>, Option<NullBuffer>)> {
-    let nulls = NullBuffer::union(a.nulls(), b.nulls());
-    let mut out = Vec::with_capacity(rows);
-    let mut run = |pairs: &mut dyn Iterator<Item = (T::Native, T::Native)>| -> Option<()> {
-        match &nulls {
-            None => {
-                for (x, y) in pairs {
-                    out.push(op(x, y)?);
-                }
-            }
-            Some(nulls) => {
-                for ((x, y), valid) in pairs.zip(nulls.iter()) {
-                    out.push(if valid { op(x, y)? } else { T::default_value() });
-                }
-            }
-        }
-        Some(())
-    };
-    match (a, b) {
-        (Side::Array(x), Side::Array(y)) => {
-            run(&mut x.values().iter().copied().zip(y.values().iter().copied()))?;
-        }
-        (Side::Array(x), Side::Scalar(y)) => run(&mut x.values().iter().map(|x| (*x, *y)))?,
-        (Side::Scalar(x), Side::Array(y)) => run(&mut y.values().iter().map(|y| (*x, *y)))?,
-        (Side::Scalar(_), Side::Scalar(_)) => return None,
+    fn run<V: Default + Copy>(
+        pairs: impl Iterator<Item = (V, V)>,
+        nulls: Option<&NullBuffer>,
+        op: impl Fn(V, V) -> Option<V>,
+    ) -> Option<Vec<V>> {
+        let mut failed = false;
+        let each = pairs.enumerate().map(|(row, (x, y))| {
+            op(x, y).unwrap_or_else(|| {
+                failed |= nulls.is_none_or(|nulls| nulls.is_valid(row));
+                V::default()
+            })
+        });
+        let out = each.collect();
+        (!failed).then_some(out)
     }
+    let nulls = NullBuffer::union(a.nulls(), b.nulls());
+    let out = match (a, b) {
+        (Side::Array(x), Side::Array(y)) => {
+            run(x.values().iter().copied().zip(y.values().iter().copied()), nulls.as_ref(), op)
+        }
+        (Side::Array(x), Side::Scalar(y)) => run(x.values().iter().map(|x| (*x, *y)), nulls.as_ref(), op),
+        (Side::Scalar(x), Side::Array(y)) => run(y.values().iter().map(|y| (*x, *y)), nulls.as_ref(), op),
+        (Side::Scalar(_), Side::Scalar(_)) => None,
+    }?;
     Some((out, nulls))
 }
 
+/// Most factors fit 64 bits: their product is one instruction, and cannot overflow.
+#[inline]
+fn product(x: i128, y: i128) -> Option<i128> {
+    match (i64::try_from(x), i64::try_from(y)) {
+        (Ok(x), Ok(y)) => Some(i128::from(x) * i128::from(y)),
+        _ => x.checked_mul(y),
+    }
+}
+
 /// Same-type arrays of BIGINT, DOUBLE and DECIMAL up to 38 digits; overflow leaves it to the row-wise way, which words the error.
-fn vector(scope: &Scope<'_>, args: &[Value], rows: usize) -> Option<Result<Value>> {
+fn vector(scope: &Scope<'_>, args: &[Value], _: usize) -> Option<Result<Value>> {
     if args.iter().any(|a| matches!(a, Value::Scalar(Datum::Null))) {
         return Some(Ok(Value::Scalar(Datum::Null)));
     }
@@ -354,10 +361,10 @@ fn vector(scope: &Scope<'_>, args: &[Value], rows: usize) -> Option<Result<Value
                 sides::<Float64Type>(args, |v| if let Datum::Double(v) = v { Some(*v) } else { None })?;
             let finite = |v: f64| v.is_finite().then_some(v);
             let (values, nulls) = match name {
-                "+" => zip(&a, &b, rows, |x: f64, y| finite(x + y)),
-                "-" => zip(&a, &b, rows, |x: f64, y| finite(x - y)),
-                "*" => zip(&a, &b, rows, |x: f64, y| finite(x * y)),
-                "/" => zip(&a, &b, rows, |x: f64, y| finite(x / y)),
+                "+" => zip(&a, &b, |x: f64, y| finite(x + y)),
+                "-" => zip(&a, &b, |x: f64, y| finite(x - y)),
+                "*" => zip(&a, &b, |x: f64, y| finite(x * y)),
+                "/" => zip(&a, &b, |x: f64, y| finite(x / y)),
                 _ => None,
             }?;
             Arc::new(Float64Array::new(values.into(), nulls))
@@ -365,20 +372,20 @@ fn vector(scope: &Scope<'_>, args: &[Value], rows: usize) -> Option<Result<Value
         Family::Int if !scope.ret().unsigned => {
             let (a, b) = sides::<Int64Type>(args, |v| if let Datum::Int(v) = v { Some(*v) } else { None })?;
             let (values, nulls) = match name {
-                "+" => zip(&a, &b, rows, i64::checked_add),
-                "-" => zip(&a, &b, rows, i64::checked_sub),
-                "*" => zip(&a, &b, rows, i64::checked_mul),
+                "+" => zip(&a, &b, i64::checked_add),
+                "-" => zip(&a, &b, i64::checked_sub),
+                "*" => zip(&a, &b, i64::checked_mul),
                 _ => None,
             }?;
             Arc::new(Int64Array::new(values.into(), nulls))
         }
-        Family::Decimal => return decimal_vector(scope, args, rows),
+        Family::Decimal => return decimal_vector(scope, args),
         _ => return None,
     };
     Some(Ok(Value::Array(array)))
 }
 
-fn decimal_vector(scope: &Scope<'_>, args: &[Value], rows: usize) -> Option<Result<Value>> {
+fn decimal_vector(scope: &Scope<'_>, args: &[Value]) -> Option<Result<Value>> {
     let ret = scope.ret();
     let scales = [scope.arg_type(0).decimals, scope.arg_type(1).decimals];
     let (wide0, wide1) = (narrowed(&args[0], scales[0])?, narrowed(&args[1], scales[1])?);
@@ -389,9 +396,9 @@ fn decimal_vector(scope: &Scope<'_>, args: &[Value], rows: usize) -> Option<Resu
     let factor = |scale: u8| POW10.get(usize::from(target.saturating_sub(scale))).copied();
     let (fa, fb) = (factor(scales[0])?, factor(scales[1])?);
     let (values, nulls) = match scope.call.func.name {
-        "+" => zip(&a, &b, rows, |x, y| within(x.checked_mul(fa)?.checked_add(y.checked_mul(fb)?)?)),
-        "-" => zip(&a, &b, rows, |x, y| within(x.checked_mul(fa)?.checked_sub(y.checked_mul(fb)?)?)),
-        "*" if target == scales[0] + scales[1] => zip(&a, &b, rows, |x, y| within(x.checked_mul(y)?)),
+        "+" => zip(&a, &b, |x, y| within(product(x, fa)?.checked_add(product(y, fb)?)?)),
+        "-" => zip(&a, &b, |x, y| within(product(x, fa)?.checked_sub(product(y, fb)?)?)),
+        "*" if target == scales[0] + scales[1] => zip(&a, &b, |x, y| within(product(x, y)?)),
         _ => None,
     }?;
     let array: Result<ArrayRef> = if ret.flen <= 38 {

@@ -91,7 +91,7 @@ fn resolve_nullif(ctx: &EvalContext, entry: &'static Entry, args: Vec<Expr>) -> 
 }
 
 /// Can evaluation neither fail nor warn, so that it may run for rows that do not need it?
-pub(super) fn is_total(expr: &Expr) -> bool {
+pub(crate) fn is_total(expr: &Expr) -> bool {
     let Expr::Call(call) = expr else { return true };
     let harmless = matches!(
         call.func.name,

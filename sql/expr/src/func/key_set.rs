@@ -12,7 +12,7 @@ use arrow::datatypes::{DataType, Decimal128Type, Int64Type, UInt64Type};
 use super::compare::Bytes;
 use crate::array::repeat;
 use crate::error::Result;
-use crate::eval::Value;
+use crate::eval::{Input, Value};
 use crate::expr::{Call, Expr, Function, Scope};
 use crate::types::{Collation, Datum, FieldType};
 
@@ -20,7 +20,8 @@ const KEYS_PER_BLOCK: usize = 4;
 const BLOCK_BYTES: usize = size_of::<u64>();
 
 /// `in_key_set(key, set)`: whether the key may be in the set; NULL holds all keys. Not SQL's.
-pub static IN_KEY_SET: Function = Function::with_nulls("in_key_set", scalar).vectorized(vector);
+pub static IN_KEY_SET: Function =
+    Function::with_nulls("in_key_set", scalar).vectorized(vector).lazily(in_place);
 
 /// Whether `key` may be in the set that `set` will be.
 #[must_use]
@@ -116,7 +117,8 @@ fn hash_of_bytes(bytes: &[u8]) -> u64 {
 
 /// Calls `visit` with the row and the hash of each key that is not NULL; `None` for types that [`KeySet::holds`] not.
 fn for_each_hash(keys: &ArrayRef, mut visit: impl FnMut(usize, u64)) -> Option<()> {
-    let rows = (0..keys.len()).filter(|row| keys.is_valid(*row));
+    let nulls = keys.nulls();
+    let rows = (0..keys.len()).filter(|row| nulls.is_none_or(|nulls| nulls.is_valid(*row)));
     match keys.data_type() {
         DataType::Int64 => {
             let values = keys.as_primitive::<Int64Type>().values();
@@ -138,8 +140,24 @@ fn for_each_hash(keys: &ArrayRef, mut visit: impl FnMut(usize, u64)) -> Option<(
     Some(())
 }
 
+/// A set may have megabytes: it is read where it is, among the parameters.
+fn in_place(scope: &Scope<'_>, input: &Input<'_>) -> Result<Value> {
+    let Scope { ctx, call } = scope;
+    let key = call.args[0].eval_value(ctx, input)?;
+    if let (Value::Array(keys), Expr::Param { index, .. }) = (&key, &call.args[1])
+        && let Some(found) = ctx.params.get(*index).and_then(|set| test(keys, set, input.rows()))
+    {
+        return found;
+    }
+    call.apply(ctx, &[key, call.args[1].eval_value(ctx, input)?], input.rows())
+}
+
 fn vector(_: &Scope<'_>, args: &[Value], rows: usize) -> Option<Result<Value>> {
     let (Value::Array(keys), Value::Scalar(set)) = (&args[0], &args[1]) else { return None };
+    test(keys, set, rows)
+}
+
+fn test(keys: &ArrayRef, set: &Datum, rows: usize) -> Option<Result<Value>> {
     if set.is_null() {
         return Some(Ok(Value::Scalar(Datum::bool(true))));
     }

@@ -15,6 +15,11 @@ use crate::types::{Collation, Datum};
 pub static ENTRIES: &[Entry] =
     &[Entry::fixed(Function::strict("like", like).vectorized(vector), 2, 3, &[Arg::Str], ret::boolean)];
 
+/// From so many rows on it pays to look for a word of the pattern first,
+const WORD_ROWS_MIN: usize = 256;
+/// which is among its first tokens.
+const WORD_TOKENS_MAX: usize = 32;
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Token {
     Char(char),
@@ -112,6 +117,21 @@ impl Pattern {
         self.run(chars.len(), |at| chars[at])
     }
 
+    /// The longest run of letters and digits that has to be searched for, in lower case: ASCII texts without it do not match.
+    fn needed_word(&self) -> Vec<u8> {
+        if self.literal.is_some() || self.tokens.first() != Some(&Token::Many) {
+            return Vec::new();
+        }
+        let is_apart =
+            |c: char| (0..128u8).all(|b| b.is_ascii_alphanumeric() || !self.equal(c, char::from(b)));
+        let letter = |token: &Token| match *token {
+            Token::Char(c) if c.is_ascii_alphanumeric() && is_apart(c) => c.to_ascii_lowercase() as u8,
+            _ => 0,
+        };
+        let letters: Vec<u8> = self.tokens.iter().take(WORD_TOKENS_MAX).map(letter).collect();
+        letters.split(|letter| *letter == 0).max_by_key(|word| word.len()).unwrap_or_default().to_vec()
+    }
+
     /// Backtracks to the last `%` only, which is enough.
     fn run(&self, len: usize, char_at: impl Fn(usize) -> char) -> bool {
         let (mut at, mut token) = (0, 0);
@@ -191,6 +211,18 @@ fn vector(scope: &Scope<'_>, args: &[Value], rows: usize) -> Option<Result<Value
         Ok(pattern) => pattern,
         Err(e) => return Some(Err(e)),
     };
-    let values: Vec<i64> = (0..rows).map(|row| i64::from(pattern.matches(texts.get(row)))).collect();
+    let word = if rows >= WORD_ROWS_MIN { pattern.needed_word() } else { Vec::new() };
+    let (finder, mut lower) = (memchr::memmem::Finder::new(&word), Vec::new());
+    let mut matches = |text: &[u8]| {
+        if !word.is_empty() && text.is_ascii() {
+            lower.clear();
+            lower.extend(text.iter().map(u8::to_ascii_lowercase));
+            if finder.find(&lower).is_none() {
+                return false;
+            }
+        }
+        pattern.matches(text)
+    };
+    let values: Vec<i64> = (0..rows).map(|row| i64::from(matches(texts.get(row)))).collect();
     Some(Ok(Value::Array(Arc::new(Int64Array::new(values.into(), array.nulls().cloned())))))
 }

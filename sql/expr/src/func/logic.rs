@@ -90,7 +90,7 @@ fn lazy(scope: &Scope<'_>, input: &Input<'_>, stop: bool) -> Result<Value> {
         let open = match &result {
             None => None,
             Some(so_far) => {
-                let closed = so_far.iter().filter(|t| *t == Some(stop)).count();
+                let closed = if stop { so_far.true_count() } else { so_far.false_count() };
                 if closed == rows && rows > 0 {
                     break;
                 }

@@ -38,3 +38,5 @@ mod vector;
 mod weight_string;
 pub mod window;
 mod xml;
+
+pub(crate) use control::is_total;

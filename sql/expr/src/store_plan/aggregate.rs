@@ -29,10 +29,21 @@ pub enum Stage {
 /// Keys and calls over an input, ready to be run in any stage.
 pub struct Grouping {
     groups: PhysicalGroupBy,
-    calls: Vec<Arc<AggregateFunctionExpr>>,
+    /// What rows of one group are equal in.
+    pub(super) keys: Vec<Expr>,
+    pub(super) calls: Vec<Computed>,
+    pub(super) ctx: Arc<EvalContext>,
     /// Where each output column stands in what the operator gives: for the keys, then for the calls.
     order: Vec<usize>,
     input: SchemaRef,
+}
+
+/// What is computed for each group.
+pub(super) struct Computed {
+    pub function: Arc<AggregateFunctionExpr>,
+    pub args: Vec<Expr>,
+    /// Only the group's first row counts.
+    pub is_first: bool,
 }
 
 impl Grouping {
@@ -43,15 +54,17 @@ impl Grouping {
         input: &SchemaRef,
         ctx: &Arc<EvalContext>,
     ) -> Result<Grouping> {
-        let build = |call: agg::AggregateCall, place: usize| -> Result<Arc<AggregateFunctionExpr>> {
+        let build = |call: agg::AggregateCall, place: usize| -> Result<Computed> {
+            let is_first = !group.is_empty() && call.name.eq_ignore_ascii_case("any_value");
             let resolved = agg::resolve(ctx, call)?;
             let args =
-                resolved.args.into_iter().map(|arg| PhysicalExpression::over(arg, input, ctx)).collect();
-            let builder = AggregateExprBuilder::new(resolved.udaf, args)
+                resolved.args.iter().cloned().map(|arg| PhysicalExpression::over(arg, input, ctx)).collect();
+            let udaf = if is_first { agg::first::udaf(resolved.field_type.arrow()) } else { resolved.udaf };
+            let builder = AggregateExprBuilder::new(udaf, args)
                 .schema(Arc::clone(input))
                 .alias(format!("a{place}"))
                 .with_distinct(resolved.distinct);
-            Ok(Arc::new(builder.build()?))
+            Ok(Computed { function: Arc::new(builder.build()?), args: resolved.args, is_first })
         };
         let mut built = Vec::with_capacity(calls.len());
         let mut order = Vec::with_capacity(group.len() + calls.len());
@@ -66,7 +79,7 @@ impl Grouping {
                 order.push(group.len() + calls.len() + originals.len());
                 originals.push(expr.clone());
             }
-            keys.push((PhysicalExpression::over(key, input, ctx), format!("g{place}")));
+            keys.push(key);
         }
         for (place, call) in calls.iter().enumerate() {
             order.push(group.len() + place);
@@ -77,8 +90,9 @@ impl Grouping {
             let call = agg::AggregateCall { name, args: vec![expr], ..agg::AggregateCall::default() };
             built.push(build(call, built.len())?);
         }
-        let groups = PhysicalGroupBy::new_single(keys);
-        Ok(Grouping { groups, calls: built, order, input: Arc::clone(input) })
+        let named = |(place, key)| (PhysicalExpression::over(key, input, ctx), format!("g{place}"));
+        let groups = PhysicalGroupBy::new_single(keys.iter().cloned().enumerate().map(named).collect());
+        Ok(Grouping { groups, keys, calls: built, ctx: Arc::clone(ctx), order, input: Arc::clone(input) })
     }
 
     /// The operator of a stage over an input of rows (of partial groups, in the final stage).
@@ -89,7 +103,8 @@ impl Grouping {
             Stage::Final => (AggregateMode::Final, self.groups.as_final()),
         };
         let filters = vec![None; self.calls.len()];
-        let (calls, schema) = (self.calls.clone(), Arc::clone(&self.input));
+        let calls = self.calls.iter().map(|call| Arc::clone(&call.function)).collect();
+        let schema = Arc::clone(&self.input);
         Ok(Arc::new(AggregateExec::try_new(mode, groups, calls, filters, input, schema)?))
     }
 
@@ -101,7 +116,13 @@ impl Grouping {
 
     /// The schema of partial groups.
     pub fn partial_schema(&self) -> Result<SchemaRef> {
+        self.schema(Stage::Partial)
+    }
+
+    /// The schema of what a stage gives.
+    pub(super) fn schema(&self, stage: Stage) -> Result<SchemaRef> {
+        let stage = if stage == Stage::Final { Stage::Whole } else { stage };
         let nothing = operator::input(futures::stream::empty().boxed(), Arc::clone(&self.input));
-        Ok(self.operator(Stage::Partial, nothing)?.schema())
+        Ok(self.operator(stage, nothing)?.schema())
     }
 }

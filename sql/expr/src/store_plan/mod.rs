@@ -8,6 +8,7 @@
 //! the statement's time and parameters travel with the plan.
 
 pub mod aggregate;
+mod groups;
 pub mod pipeline;
 pub mod scan;
 pub mod wire;
@@ -38,6 +39,8 @@ pub enum Step {
     Aggregate {
         group: Vec<Expr>,
         calls: Vec<AggregateCall>,
+        /// Rows with equal keys are neighbours.
+        streams: bool,
     },
     /// The first so many rows in an order; each key with whether it is descending.
     TopN {
@@ -53,7 +56,41 @@ impl Step {
     /// Whether rows are kept back until the input ends.
     #[must_use]
     pub fn collects(&self) -> bool {
-        matches!(self, Step::Aggregate { .. } | Step::TopN { .. })
+        matches!(self, Step::Aggregate { streams: false, .. } | Step::TopN { .. })
+    }
+
+    /// All that it evaluates.
+    #[must_use]
+    pub fn exprs(&self) -> Vec<&Expr> {
+        match self {
+            Step::Filter(exprs) | Step::Project(exprs) => exprs.iter().collect(),
+            Step::Aggregate { group, calls, .. } => {
+                group.iter().chain(calls.iter().flat_map(|call| &call.args)).collect()
+            }
+            Step::TopN { keys, .. } => keys.iter().map(|(key, _)| key).collect(),
+            Step::Limit(_) | Step::Sample(_) => Vec::new(),
+        }
+    }
+
+    /// The columns of its input that it needs; `None` where it hands all of them on.
+    #[must_use]
+    pub fn needs(&self) -> Option<Vec<usize>> {
+        matches!(self, Step::Project(_) | Step::Aggregate { .. }).then(|| groups::columns_of(self.exprs()))
+    }
+}
+
+impl StorePlan {
+    /// Whether it gives the same over the same rows all day long.
+    #[must_use]
+    pub fn is_repeatable(&self) -> bool {
+        let mut is = !self.steps.iter().any(|step| matches!(step, Step::Sample(_)));
+        for expr in self.steps.iter().flat_map(Step::exprs) {
+            expr.visit(&mut |part| {
+                is &= !matches!(part, Expr::Call(call) if call.func.volatility != Volatility::Immutable);
+                is
+            });
+        }
+        is
     }
 }
 

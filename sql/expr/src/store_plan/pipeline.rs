@@ -15,13 +15,13 @@ use rand::Rng as _;
 
 use super::Step;
 use super::aggregate::{Grouping, Stage};
-use crate::batch;
 use crate::context::EvalContext;
 use crate::error::Result;
 use crate::expr::Expr;
 use crate::func::registry;
 use crate::operator;
 use crate::physical::PhysicalExpression;
+use crate::{batch, coded};
 
 /// Rows on their way.
 pub type Batches = BoxStream<'static, DfResult<RecordBatch>>;
@@ -34,6 +34,8 @@ pub fn project_schema(exprs: &[Expr]) -> SchemaRef {
 }
 
 /// The rows that come out of the steps, and their schema. Nothing runs until the stream is polled.
+///
+/// The rows that go in may be coded, and need have only the columns that the first step needs.
 pub fn run(
     steps: &[Step],
     mut rows: Batches,
@@ -41,6 +43,10 @@ pub fn run(
     ctx: &Arc<EvalContext>,
     task: &Arc<TaskContext>,
 ) -> Result<(Batches, SchemaRef)> {
+    if steps.first().and_then(Step::needs).is_none() {
+        let schema = Arc::clone(&schema);
+        rows = rows.map(move |rows| Ok(coded::plain(&rows?, &schema)?)).boxed();
+    }
     for step in steps {
         (rows, schema) = add(step, rows, schema, ctx, task)?;
     }
@@ -65,8 +71,24 @@ fn add(
             let schema = Arc::clone(&output);
             (rows.map(move |rows| Ok(batch::project(&rows?, &exprs, &schema, &ctx)?)).boxed(), output)
         }
-        Step::Aggregate { group, calls } => {
+        Step::Aggregate { group, calls, streams } if !group.is_empty() => {
             let grouping = Grouping::new(group, calls, &schema, &ctx)?;
+            let schema = grouping.partial_schema()?;
+            (if *streams { grouping.streamed(Stage::Partial, rows) } else { grouping.partial(rows) }?, schema)
+        }
+        Step::Aggregate { calls, .. } => {
+            // DataFusion's operator takes plain columns.
+            let needed = step.needs().unwrap_or_default();
+            let place = |at| needed.binary_search(&at).unwrap_or(at);
+            let mut calls = calls.clone();
+            calls
+                .iter_mut()
+                .flat_map(|call| &mut call.args)
+                .for_each(|arg| *arg = arg.clone().map_columns(&place));
+            let schema = Arc::new(schema.project(&needed)?);
+            let grouping = Grouping::new(&[], &calls, &schema, &ctx)?;
+            let plain = Arc::clone(&schema);
+            let rows = rows.map(move |rows| Ok(coded::plain(&rows?.project(&needed)?, &plain)?)).boxed();
             let operator = grouping.operator(Stage::Partial, operator::input(rows, schema))?;
             let schema = operator.schema();
             (operator.execute(0, Arc::clone(task))?.boxed(), schema)

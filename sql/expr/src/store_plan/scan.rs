@@ -313,6 +313,7 @@ impl ScanDecoder {
 
     /// The arrays of the selected columns, as they are stored; the decoder is empty again.
     pub fn finish_stored(&mut self) -> Vec<ArrayRef> {
+        self.capacity = self.capacity.max(self.rows);
         self.rows = 0;
         self.emptied = true;
         for (builder, bytes) in self.builders.iter().zip(&mut self.value_bytes) {
@@ -362,6 +363,9 @@ fn push_handle(builder: &mut ColumnBuilder, bytes: &[u8]) -> Result<()> {
 
 /// TIMESTAMPs as the session sees them.
 fn to_session_zone(array: &ArrayRef, ctx: &EvalContext) -> ArrayRef {
+    if let Some(coded) = array.as_any_dictionary_opt() {
+        return coded.with_values(to_session_zone(coded.values(), ctx));
+    }
     let Some(stored) = array.as_primitive_opt::<UInt64Type>() else { return Arc::clone(array) };
     let local = |value: u64| if value == 0 { 0 } else { ctx.time_zone.utc_to_local(Time(value)).0 };
     let values: UInt64Array = stored.unary(local);

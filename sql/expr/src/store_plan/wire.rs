@@ -28,14 +28,20 @@ use crate::types::FieldType;
 /// `coprocessor.Request.tp` of these plans.
 pub const REQUEST_KIND: i64 = 1001;
 /// Of the format of plans. Also to be raised when the states of partial groups change.
-const VERSION: u32 = 1;
+const VERSION: u32 = 2;
+const NOON_MICROS: i64 = 12 * 3600 * 1_000_000;
 
 /// A plan with the context it runs in.
 #[must_use]
 pub fn encode_plan(plan: &StorePlan, ctx: &EvalContext, memory_max_bytes: u64) -> Bytes {
+    let mut context = encode_context(ctx);
+    if let Some(now) = ctx.time_zone.from_unix_micros(ctx.now_micros).filter(|_| plan.is_repeatable()) {
+        // Conversions of a TIME need the day, and nothing needs more: so the same plan is the same bytes, by which its answers are kept.
+        context.now_micros += NOON_MICROS - now.time_of_day().0;
+    }
     let plan = copr::Plan {
         version: VERSION,
-        context: Some(encode_context(ctx)),
+        context: Some(context),
         scan: Some(encode_scan(&plan.scan, plan.desc)),
         steps: plan.steps.iter().map(encode_step).collect(),
         memory_max_bytes,
@@ -80,14 +86,8 @@ fn check_step(step: &Step, ctx: &EvalContext) -> Result<()> {
         }
     };
     match step {
-        Step::Filter(exprs) | Step::Project(exprs) => exprs.iter().try_for_each(check),
-        Step::Aggregate { group, calls } => {
-            group.iter().try_for_each(check)?;
-            calls.iter().flat_map(|call| &call.args).try_for_each(check)
-        }
-        Step::TopN { keys, .. } => keys.iter().try_for_each(|(key, _)| check(key)),
         Step::Sample(rate) if !(0.0..=1.0).contains(rate) => Err(malformed(format!("sample rate {rate}"))),
-        Step::Limit(_) | Step::Sample(_) => Ok(()),
+        _ => step.exprs().into_iter().try_for_each(check),
     }
 }
 
@@ -154,7 +154,7 @@ fn encode_step(step: &Step) -> copr::Step {
     let step = match step {
         Step::Filter(predicates) => WireStep::Filter(copr::Filter { predicates: encode_all(predicates) }),
         Step::Project(exprs) => WireStep::Project(copr::Project { exprs: encode_all(exprs) }),
-        Step::Aggregate { group, calls } => {
+        Step::Aggregate { group, calls, streams } => {
             let call = |call: &AggregateCall| copr::AggregateCall {
                 name: call.name.clone(),
                 args: encode_all(&call.args),
@@ -163,7 +163,7 @@ fn encode_step(step: &Step) -> copr::Step {
                 separator: call.separator.clone(),
             };
             let calls = calls.iter().map(call).collect();
-            WireStep::Aggregate(copr::Aggregate { group: encode_all(group), calls })
+            WireStep::Aggregate(copr::Aggregate { group: encode_all(group), calls, streams: *streams })
         }
         Step::TopN { keys, limit } => {
             WireStep::TopN(copr::TopN { keys: encode_keys(keys), limit: *limit as u64 })
@@ -206,7 +206,7 @@ fn decode_step(step: copr::Step, input: &[FieldType]) -> Result<Step> {
             if group.is_empty() && calls.is_empty() {
                 return Err(malformed("groups of nothing"));
             }
-            Step::Aggregate { group, calls }
+            Step::Aggregate { group, calls, streams: aggregate.streams }
         }
         WireStep::TopN(top) => {
             let keys = decode_keys(top.keys, input)?;
@@ -226,7 +226,7 @@ pub fn output_schema(plan: &StorePlan, ctx: &Arc<EvalContext>) -> Result<SchemaR
     for step in &plan.steps {
         schema = match step {
             Step::Project(exprs) => super::pipeline::project_schema(exprs),
-            Step::Aggregate { group, calls } => {
+            Step::Aggregate { group, calls, .. } => {
                 aggregate::Grouping::new(group, calls, &schema, ctx)?.partial_schema()?
             }
             _ => schema,

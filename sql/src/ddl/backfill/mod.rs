@@ -230,5 +230,5 @@ pub async fn count(snapshot: &Snapshot, range: KeyRange, ctx: &StatementContext)
 
 async fn next_page(mut pages: Computing) -> (Computing, rutile_client::Result<Option<Bytes>>) {
     let page = pages.next_page().await;
-    (pages, page)
+    (pages, page.map(|page| page.map(|page| page.data)))
 }

@@ -72,6 +72,7 @@ impl Entries {
             keep_order: false,
             concurrency: 1,
             first_page_rows: 0,
+            takes_kept_answers: false,
         })
     }
 

@@ -3,6 +3,7 @@
 
 mod bits;
 mod collected;
+pub(crate) mod first;
 mod group_concat;
 mod json;
 mod one_group;

@@ -182,6 +182,7 @@ impl Sums {
         }
     }
 
+    #[inline]
     fn add_exact(&mut self, group: usize, value: I256, sign: i8) -> DfResult<()> {
         let name = self.name();
         let value = if sign < 0 { -value } else { value };
@@ -209,6 +210,29 @@ impl Sums {
         self.add_exact(group, I256::new(value), sign)
     }
 
+    /// Adds a value of each row. Source and sums are told apart outside the loop.
+    fn add_all<V: Copy + Into<i128>>(&mut self, values: &[V], groups: &[usize]) -> DfResult<()> {
+        let rows = groups.iter().copied().zip(values.iter().map(|value| (*value).into()));
+        let (counts, mut overflows) = (&mut self.counts[..], false);
+        match &mut self.totals {
+            Totals::Small(totals) => rows.for_each(|(group, value): (usize, i128)| {
+                let (total, overflow) = totals[group].overflowing_add(value);
+                (totals[group], overflows) = (total, overflows | overflow);
+                counts[group] += 1;
+            }),
+            // No number of rows fills the upper half.
+            Totals::Large(totals) => rows.for_each(|(group, value)| {
+                totals[group] = totals[group].wrapping_add(I256::new(value));
+                counts[group] += 1;
+            }),
+            Totals::Double(totals) => rows.for_each(|(group, value)| {
+                totals[group] += value as f64;
+                counts[group] += 1;
+            }),
+        }
+        if overflows { Err(overflow(self.name())) } else { Ok(()) }
+    }
+
     fn apply(
         &mut self,
         array: &ArrayRef,
@@ -217,6 +241,13 @@ impl Sums {
         sign: i8,
     ) -> DfResult<()> {
         let any = array.as_any();
+        if sign > 0 && filter.is_none() && array.null_count() == 0 {
+            if let Some(a) = any.downcast_ref::<Decimal128Array>() {
+                return self.add_all(a.values(), groups);
+            } else if let Some(a) = any.downcast_ref::<Int64Array>() {
+                return self.add_all(a.values(), groups);
+            }
+        }
         if let Some(a) = any.downcast_ref::<Decimal128Array>() {
             each_row(a, groups, filter, |row, group| self.add_small(group, a.value(row), sign))
         } else if let Some(a) = any.downcast_ref::<Int64Array>() {
@@ -278,6 +309,15 @@ impl GroupsAccumulator for Sums {
 
     fn evaluate(&mut self, emit: EmitTo) -> DfResult<ArrayRef> {
         let (counts, totals) = self.take(emit);
+        if let (Totals::Small(totals), DataType::Decimal128(precision, scale)) = (&totals, self.to.arrow())
+            && !self.is_avg
+            && scale == self.scale as i8
+            && !counts.contains(&0)
+        {
+            return Ok(Arc::new(
+                Decimal128Array::from(totals.clone()).with_precision_and_scale(precision, scale)?,
+            ));
+        }
         let mut builder = ColumnBuilder::new(&self.to, counts.len());
         for (group, count) in counts.iter().enumerate() {
             if *count == 0 {
@@ -312,6 +352,7 @@ impl GroupsAccumulator for Sums {
     fn merge_batch(&mut self, values: &[ArrayRef], groups: &[usize], total_groups: usize) -> DfResult<()> {
         self.resize(total_groups);
         let counts = values[1].as_primitive::<Int64Type>();
+        let exact = values[0].as_primitive_opt::<Decimal256Type>().map_or(&[][..], |sums| sums.values());
         for (row, group) in groups.iter().enumerate() {
             let count = counts.value(row);
             if count == 0 || counts.is_null(row) {
@@ -322,8 +363,7 @@ impl GroupsAccumulator for Sums {
                 self.counts[*group] += count;
                 continue;
             }
-            let sum = values[0].as_primitive::<Decimal256Type>().value(row);
-            self.add_exact(*group, from_arrow_i256(sum), 1)?;
+            self.add_exact(*group, from_arrow_i256(exact[row]), 1)?;
             self.counts[*group] += count - 1;
         }
         Ok(())

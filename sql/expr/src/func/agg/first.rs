@@ -1,0 +1,117 @@
+//! The value of each group's first row, for groups that have rows: what a key shows, and ANY_VALUE.
+
+use std::sync::Arc;
+
+use arrow::array::{Array, ArrayRef, BooleanArray, UInt32Array, new_empty_array};
+use arrow::compute::{concat, take};
+use arrow::datatypes::{DataType, Field, FieldRef};
+use datafusion_common::{Result, internal_err};
+use datafusion_expr::function::{AccumulatorArgs, StateFieldsArgs};
+use datafusion_expr::{
+    Accumulator, AggregateUDF, AggregateUDFImpl, EmitTo, GroupsAccumulator, Signature, Volatility,
+};
+
+/// Over values of a type. Only with keys: without them there is a group even of no rows.
+pub fn udaf(data_type: DataType) -> Arc<AggregateUDF> {
+    let signature = Signature::variadic_any(Volatility::Immutable);
+    Arc::new(AggregateUDF::from(FirstUdaf { data_type, signature }))
+}
+
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct FirstUdaf {
+    data_type: DataType,
+    signature: Signature,
+}
+
+impl AggregateUDFImpl for FirstUdaf {
+    fn name(&self) -> &str {
+        "any_value"
+    }
+
+    fn signature(&self) -> &Signature {
+        &self.signature
+    }
+
+    fn return_type(&self, _: &[DataType]) -> Result<DataType> {
+        Ok(self.data_type.clone())
+    }
+
+    fn state_fields(&self, args: StateFieldsArgs) -> Result<Vec<FieldRef>> {
+        Ok(vec![Arc::new(Field::new(format!("{}[first]", args.name), self.data_type.clone(), true))])
+    }
+
+    fn accumulator(&self, _: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
+        internal_err!("first rows of groups without keys")
+    }
+
+    fn groups_accumulator_supported(&self, _: AccumulatorArgs) -> bool {
+        true
+    }
+
+    fn create_groups_accumulator(&self, _: AccumulatorArgs) -> Result<Box<dyn GroupsAccumulator>> {
+        Ok(Box::new(Firsts { pieces: vec![new_empty_array(&self.data_type)], groups: 0, bytes: 0 }))
+    }
+}
+
+/// The values of the groups that each batch has brought.
+struct Firsts {
+    /// At least one.
+    pieces: Vec<ArrayRef>,
+    groups: usize,
+    bytes: usize,
+}
+
+impl GroupsAccumulator for Firsts {
+    fn update_batch(
+        &mut self,
+        values: &[ArrayRef],
+        groups: &[usize],
+        _: Option<&BooleanArray>,
+        total_groups: usize,
+    ) -> Result<()> {
+        if total_groups <= self.groups {
+            return Ok(());
+        }
+        let mut firsts = vec![0; total_groups - self.groups];
+        for (row, group) in groups.iter().enumerate().rev() {
+            if let Some(new) = group.checked_sub(self.groups) {
+                firsts[new] = row as u32;
+            }
+        }
+        let piece = take(&values[0], &UInt32Array::from(firsts), None)?;
+        self.bytes += piece.get_array_memory_size();
+        self.pieces.push(piece);
+        self.groups = total_groups;
+        Ok(())
+    }
+
+    fn evaluate(&mut self, emit: EmitTo) -> Result<ArrayRef> {
+        let all = concat(&self.pieces.iter().map(AsRef::as_ref).collect::<Vec<_>>())?;
+        let count = match emit {
+            EmitTo::All => self.groups,
+            EmitTo::First(count) => count,
+        };
+        self.groups -= count;
+        let rest =
+            if self.groups == 0 { new_empty_array(all.data_type()) } else { all.slice(count, self.groups) };
+        self.bytes = rest.get_array_memory_size();
+        self.pieces = vec![rest];
+        Ok(all.slice(0, count))
+    }
+
+    fn state(&mut self, emit: EmitTo) -> Result<Vec<ArrayRef>> {
+        Ok(vec![self.evaluate(emit)?])
+    }
+
+    fn merge_batch(&mut self, values: &[ArrayRef], groups: &[usize], total_groups: usize) -> Result<()> {
+        self.update_batch(values, groups, None, total_groups)
+    }
+
+    fn convert_to_state(&self, values: &[ArrayRef], _: Option<&BooleanArray>) -> Result<Vec<ArrayRef>> {
+        Ok(vec![Arc::clone(&values[0])])
+    }
+
+    fn size(&self) -> usize {
+        self.bytes
+    }
+}
