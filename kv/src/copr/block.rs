@@ -2,43 +2,38 @@
 
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, make_array};
-use arrow::array::{ArrayData, MutableArrayData};
+use arrow::array::{Array, ArrayRef, AsArray, BinaryArray, BinaryBuilder, MutableArrayData, make_array};
 use bytes::Bytes;
-use rutile_expr::EvalContext;
 use rutile_expr::store_plan::scan::{ScanDecoder, ScanSpec};
+use rutile_expr::{EvalContext, coded};
 use rutile_proto::codec;
 use rutile_proto::ids::Timestamp;
 
+use super::column::Column;
+use super::files::Files;
 use super::source::{Error, Range};
 use crate::mvcc::ReadOptions;
 use crate::mvcc::pair::PairKey;
 use crate::mvcc::scanner::Scanner;
 use crate::raftstore::RegionSnapshot;
 
+/// Places of neighbouring rows in a block.
+pub type Rows = std::ops::Range<usize>;
+
 /// The rows of a range as a snapshot had them.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Block {
     pub range: Range,
-    pub keys: RowKeys,
+    pub rows: usize,
+    /// Without what all keys of the range begin with.
+    pub keys: Column,
     /// The oldest timestamp that is known to see these rows.
     pub ts: Timestamp,
     /// The last command that the snapshot had the effects of.
     pub applied: u64,
     /// What the columns are.
     pub spec: Arc<ScanSpec>,
-    pub columns: Vec<ArrayRef>,
-}
-
-/// Ascending keys that begin alike, without their beginning.
-#[derive(Debug, Default, Clone, PartialEq, Eq)]
-pub struct RowKeys {
-    bytes: Vec<u8>,
-    count: usize,
-    /// Of each, as long as all are as long as the first.
-    width: usize,
-    /// Their ends, once they are not.
-    ends: Vec<u32>,
+    pub columns: Vec<Column>,
 }
 
 /// A block with rows read anew.
@@ -48,97 +43,69 @@ pub struct Patched {
     pub lasts: bool,
 }
 
-impl RowKeys {
-    /// Appends a key.
-    pub fn push(&mut self, key: &[u8]) {
-        if self.count == 0 {
-            self.width = key.len();
-        } else if self.ends.is_empty() && self.width != key.len() {
-            self.ends = (1..=self.count).map(|count| (count * self.width) as u32).collect();
-        }
-        self.bytes.extend_from_slice(key);
-        self.count += 1;
-        if !self.ends.is_empty() {
-            self.ends.push(self.bytes.len() as u32);
+/// The place of a key among ascending ones, or the one that it would have.
+fn find(keys: &BinaryArray, key: &[u8]) -> Result<usize, usize> {
+    let (mut low, mut high) = (0, keys.len());
+    while low < high {
+        let middle = low.midpoint(high);
+        match keys.value(middle).cmp(key) {
+            std::cmp::Ordering::Less => low = middle + 1,
+            std::cmp::Ordering::Equal => return Ok(middle),
+            std::cmp::Ordering::Greater => high = middle,
         }
     }
-
-    #[must_use]
-    pub fn len(&self) -> usize {
-        self.count
-    }
-
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.count == 0
-    }
-
-    #[must_use]
-    pub fn get(&self, at: usize) -> &[u8] {
-        if self.ends.is_empty() {
-            return &self.bytes[at * self.width..(at + 1) * self.width];
-        }
-        let start = if at == 0 { 0 } else { self.ends[at - 1] };
-        &self.bytes[start as usize..self.ends[at] as usize]
-    }
-
-    /// The place of a key, or the one that it would have.
-    fn find(&self, key: &[u8]) -> Result<usize, usize> {
-        let (mut low, mut high) = (0, self.count);
-        while low < high {
-            let middle = low.midpoint(high);
-            match self.get(middle).cmp(key) {
-                std::cmp::Ordering::Less => low = middle + 1,
-                std::cmp::Ordering::Equal => return Ok(middle),
-                std::cmp::Ordering::Greater => high = middle,
-            }
-        }
-        Err(low)
-    }
-
-    /// The same without the first `len` bytes of each.
-    #[must_use]
-    pub fn without(&self, len: usize) -> RowKeys {
-        let mut shorter =
-            RowKeys { bytes: Vec::with_capacity(self.bytes.len() - self.count * len), ..RowKeys::default() };
-        (0..self.count).for_each(|at| shorter.push(&self.get(at)[len..]));
-        shorter
-    }
-
-    /// Bytes of memory.
-    #[must_use]
-    pub fn size(&self) -> usize {
-        self.bytes.capacity() + self.ends.capacity() * size_of::<u32>()
-    }
+    Err(low)
 }
 
 /// With how many bytes all keys of a range begin alike.
-#[must_use]
-pub fn common_len(range: &Range) -> usize {
+fn common_len(range: &Range) -> usize {
     range.start.iter().zip(range.end.iter()).take_while(|(a, b)| a == b).count()
 }
 
 impl Block {
+    /// What a block of a range keeps of its rows' keys.
+    #[must_use]
+    pub fn keys_within(range: &Range, keys: &BinaryArray) -> Column {
+        let common = common_len(range);
+        let mut short =
+            BinaryBuilder::with_capacity(keys.len(), keys.value_data().len() - keys.len() * common);
+        (0..keys.len()).for_each(|at| short.append_value(&keys.value(at)[common..]));
+        Column::as_it_is(Arc::new(short.finish()))
+    }
+
     /// The columns of a scan, if all are here.
     #[must_use]
-    pub fn columns(&self, wanted: &ScanSpec) -> Option<Vec<ArrayRef>> {
+    pub fn columns(&self, wanted: &ScanSpec) -> Option<Vec<&Column>> {
         if self.spec.source != wanted.source {
             return None;
         }
         let find = |column| self.spec.columns.iter().position(|known| known == column);
-        wanted.columns.iter().map(|column| find(column).map(|at| Arc::clone(&self.columns[at]))).collect()
+        wanted.columns.iter().map(|column| find(column).map(|at| &self.columns[at])).collect()
     }
 
-    /// Where the rows of a range are: the first, and how many.
-    #[must_use]
-    pub fn rows_in(&self, range: &Range) -> (usize, usize) {
-        let common = common_len(&self.range);
-        let place = |key: &Bytes| match self.keys.find(&key[common..]) {
-            Ok(at) | Err(at) => at,
+    /// Where the rows of ranges are, each of which has a part of the block's.
+    pub fn rows_in<'r>(&self, ranges: impl Iterator<Item = &'r Range>) -> Result<Vec<Rows>, Error> {
+        let (common, mut keys) = (common_len(&self.range), None);
+        let mut place = |key: &Bytes| -> Result<usize, Error> {
+            let keys: &ArrayRef = match &keys {
+                Some(keys) => keys,
+                None => keys.insert(self.keys.read()?),
+            };
+            let (Ok(at) | Err(at)) = find(keys.as_binary(), &key[common..]);
+            Ok(at)
         };
-        let start = if range.start <= self.range.start { 0 } else { place(&range.start) };
-        let end = if range.end >= self.range.end { self.keys.len() } else { place(&range.end) };
-        (start, end.saturating_sub(start))
+        let rows = |range: &Range| {
+            let start = if range.start <= self.range.start { 0 } else { place(&range.start)? };
+            Ok(start..if range.end >= self.range.end { self.rows } else { place(&range.end)? })
+        };
+        ranges.map(rows).collect()
+    }
+
+    /// The same in files; `None` if there is no room.
+    #[must_use]
+    pub fn filed(&self, files: &Files) -> Option<Block> {
+        let columns = self.columns.iter().map(|column| column.filed(files)).collect::<Option<_>>()?;
+        Some(Block { keys: self.keys.filed(files)?, columns, ..self.clone() })
     }
 
     /// With the columns that another block has of the same rows, and known for what both are.
@@ -149,11 +116,12 @@ impl Block {
         for (column, array) in other.spec.columns.iter().zip(&other.columns) {
             if spec.source == other.spec.source && !spec.columns.contains(column) {
                 spec.columns.push(column.clone());
-                columns.push(Arc::clone(array));
+                columns.push(array.clone());
             }
         }
         Block {
             range: self.range.clone(),
+            rows: self.rows,
             keys: self.keys.clone(),
             ts: self.ts.max(other.ts),
             applied: self.applied.max(other.applied),
@@ -165,7 +133,7 @@ impl Block {
     /// Bytes of memory.
     #[must_use]
     pub fn size(&self) -> usize {
-        let arrays = self.columns.iter().map(|array| array.get_array_memory_size());
+        let arrays = self.columns.iter().map(Column::size);
         arrays.sum::<usize>() + self.keys.size() + self.range.start.len() + 512
     }
 
@@ -184,42 +152,43 @@ impl Block {
         let options = ReadOptions { key_only: !decoder.needs_value(), ..options.clone() };
         let bounds = [&part.start, &part.end].map(|key| codec::encoded_bytes(key));
         let mut scanner = Scanner::new(snapshot, &bounds[0], &bounds[1], false, options.clone());
-        let mut visible = RowKeys::default();
+        let (common, mut visible) = (common_len(&self.range), BinaryBuilder::new());
         let mut raw = Vec::with_capacity(64);
         scanner.visit_keys(changed, &mut |key: PairKey<'_>, value: &[u8]| {
             raw.clear();
             key.raw_into(&mut raw)?;
             decoder.push(&raw, value)?;
-            visible.push(&raw);
+            visible.append_value(&raw[common..]);
             Ok::<bool, Error>(true)
         })?;
-        let common = common_len(&self.range);
-        let visible = visible.without(common);
+        let (keys, visible) = (self.keys.read()?, visible.finish());
         let mut pieces = Pieces::default();
         let (mut at, mut new) = (0, 0);
         for key in changed {
             let key = codec::decode_bytes_exact(key).map_err(crate::mvcc::Error::from)?;
             let key = &key[common..];
-            let place = self.keys.find(key);
+            let place = find(keys.as_binary(), key);
             let (Ok(to) | Err(to)) = place;
             pieces.push(0, at, to);
             at = to + usize::from(place.is_ok());
-            if new < visible.len() && visible.get(new) == key {
+            if new < visible.len() && visible.value(new) == key {
                 pieces.push(1, new, new + 1);
                 new += 1;
             }
         }
-        pieces.push(0, at, self.keys.len());
+        pieces.push(0, at, self.rows);
         let columns = self.columns.iter().zip(decoder.finish_stored());
-        let columns = columns.map(|(old, new)| pieces.of_arrays(&old.to_data(), &new.to_data()));
+        let columns =
+            columns.map(|(old, new)| Ok(Column::new(pieces.of_arrays(&coded::decode(&old.read()?)?, &new)?)));
         let settled = scanner.take_settled();
         let block = Block {
             range: self.range.clone(),
-            keys: pieces.of_keys(&self.keys, &visible),
+            rows: pieces.rows(),
+            keys: Column::as_it_is(pieces.of_arrays(&keys, &visible)?),
             ts: self.ts.max(settled.unwrap_or_default()),
             applied: snapshot.applied_index().map_err(crate::txn::Error::from)?,
             spec: Arc::clone(&self.spec),
-            columns: columns.collect::<Result<_, _>>()?,
+            columns: columns.collect::<Result<_, Error>>()?,
         };
         Ok(Patched { block, lasts: settled.is_some() })
     }
@@ -240,40 +209,12 @@ impl Pieces {
         self.0.iter().map(|(_, start, end)| end - start).sum()
     }
 
-    fn of_arrays(&self, old: &ArrayData, new: &ArrayData) -> Result<ArrayRef, rutile_expr::Error> {
-        let mut out = MutableArrayData::new(vec![old, new], false, self.rows());
+    fn of_arrays(&self, old: &dyn Array, new: &dyn Array) -> Result<ArrayRef, rutile_expr::Error> {
+        let (old, new) = (old.to_data(), new.to_data());
+        let mut out = MutableArrayData::new(vec![&old, &new], false, self.rows());
         for (source, start, end) in &self.0 {
             out.try_extend(*source, *start, *end)?;
         }
         Ok(make_array(out.freeze()))
-    }
-
-    fn of_keys(&self, old: &RowKeys, new: &RowKeys) -> RowKeys {
-        let mut out = RowKeys { bytes: Vec::with_capacity(old.bytes.len()), ..RowKeys::default() };
-        for (source, start, end) in &self.0 {
-            let keys = if *source == 0 { old } else { new };
-            (*start..*end).for_each(|at| out.push(keys.get(at)));
-        }
-        out
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn keys_are_found_whatever_their_length() {
-        for keys in [[&b"aab"[..], b"aac", b"aax", b"aay"], [&b"aa"[..], b"aab", b"aabc", b"aad"]] {
-            let mut all = RowKeys::default();
-            keys.iter().for_each(|key| all.push(key));
-            let short = all.without(2);
-            assert_eq!(short.len(), keys.len());
-            for (at, key) in keys.iter().enumerate() {
-                assert_eq!((all.get(at), short.get(at)), (*key, &key[2..]));
-                assert_eq!((all.find(key), short.find(&key[2..])), (Ok(at), Ok(at)));
-            }
-            assert_eq!((all.find(b"a"), all.find(b"b")), (Err(0), Err(keys.len())));
-        }
     }
 }

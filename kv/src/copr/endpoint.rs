@@ -12,7 +12,7 @@ use rutile_proto::kvrpcpb::CommandPri;
 use rutile_proto::{codec, coprocessor, errorpb, key};
 use tokio::sync::oneshot;
 
-use super::columns::ColumnCache;
+use super::cache::ColumnCache;
 use super::page::{self, MEMORY_BYTES_MAX, PageTask};
 use super::pool::{Full, Pool};
 use super::source::{Error, Input, Range};
@@ -31,7 +31,8 @@ const BUSY_PAUSE_MS: u64 = 20;
 pub struct Endpoint {
     scheduler: Scheduler,
     pool: Pool,
-    cache: Arc<ColumnCache>,
+    threads: usize,
+    pub(super) cache: Arc<ColumnCache>,
 }
 
 /// Tells a job that nobody waits for it any more.
@@ -44,9 +45,9 @@ impl Drop for Cancel {
 }
 
 impl Endpoint {
-    /// With so many threads of its own, and room for so many bytes of decoded columns.
-    pub fn start(scheduler: Scheduler, threads: usize, cache_bytes: usize) -> std::io::Result<Endpoint> {
-        Ok(Endpoint { scheduler, pool: Pool::start(threads)?, cache: ColumnCache::new(cache_bytes) })
+    /// With so many threads of its own, and room for decoded columns.
+    pub fn start(scheduler: Scheduler, threads: usize, cache: Arc<ColumnCache>) -> std::io::Result<Endpoint> {
+        Ok(Endpoint { scheduler, pool: Pool::start(threads)?, threads, cache })
     }
 
     /// Bytes of decoded columns that are kept.
@@ -77,7 +78,7 @@ impl Endpoint {
                 },
             },
             Error::Expr(error) => response.other_error = error.to_string(),
-            Error::Cancelled => response.other_error = "cancelled".to_owned(),
+            Error::Cancelled | Error::Unreadable(_) => response.other_error = failed.to_string(),
         }
         Some(response)
     }
@@ -119,6 +120,9 @@ impl Endpoint {
             spec,
             ctx: Arc::clone(&eval),
             filter: Vec::new(),
+            wanted: Vec::new(),
+            // Indexes are filled once.
+            keeps: ctx.priority() != CommandPri::Low,
             cache: Arc::clone(&self.cache),
         };
         let task = PageTask {
@@ -126,6 +130,7 @@ impl Endpoint {
             ctx: eval,
             input,
             rows_max: request.paging_size,
+            parts: if desc { 1 } else { self.threads.min(request.parts_max as usize) },
             cancelled: Arc::clone(&cancel.0),
         };
         let page = if (1..=INLINE_ROWS_MAX).contains(&request.paging_size) {
@@ -139,7 +144,8 @@ impl Endpoint {
         let cacheable = page.clean && !page.progress.newer_seen && read_ts != Timestamp::MAX;
         Ok(coprocessor::Response {
             data: page.data,
-            can_be_cached: version > 0 && stopped_at.is_none() && cacheable,
+            can_be_cached: version > 0 && cacheable,
+            cuts: page.cuts,
             cache_last_version: version,
             range: stopped_at.map(|at| consumed(covered, at, desc)),
             ..coprocessor::Response::default()

@@ -2,7 +2,8 @@
 //!
 //! - [`endpoint`]: a request from its checks to its answer.
 //! - [`source`]: visible rows of ranges as batches, within the bounds of a page.
-//! - [`columns`]: what is kept of them for the next scan, in [`block`]s.
+//! - [`cache`]: what is kept of them for the next scan: [`block`]s of [`column`]s, in memory and in [`files`].
+//! - [`cuts`]: parts of a region for several threads.
 //! - [`page`]: one page: the source, the plan's steps over it, the answer.
 //! - [`pool`]: the threads, apart from those that serve point reads.
 //!
@@ -10,8 +11,11 @@
 //! behind it. Partial groups and first rows of pages are put together by the caller as those of regions are.
 
 pub mod block;
-pub mod columns;
+pub mod cache;
+pub mod column;
+pub mod cuts;
 pub mod endpoint;
+pub mod files;
 pub mod page;
 pub mod pool;
 pub mod source;

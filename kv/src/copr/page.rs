@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use arrow::array::Array;
+use arrow::compute::concat_batches;
 use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
@@ -14,17 +15,21 @@ use parking_lot::Mutex;
 use prost::Message;
 use rutile_expr::operator::task_context;
 use rutile_expr::store_plan::{Step, StorePlan, pipeline, wire};
-use rutile_expr::{Error as ExprError, EvalContext};
+use rutile_expr::{Error as ExprError, EvalContext, coded};
 use rutile_proto::copr;
 
-use super::source::{Error, Input, PageBounds, Progress, Source};
+use super::source::{BATCH_ROWS_MAX, Error, Input, PageBounds, Progress, Source};
 
 /// Bytes of rows in a page.
 const PAGE_BYTES_MAX: usize = 4 << 20;
+/// Larger batches travel by themselves.
+const JOINED_BYTES_MAX: usize = 128 << 10;
 /// How long a page of rows may take.
 const ROWS_TIME: Duration = Duration::from_millis(100);
 /// How long a page of groups or of first rows may take: each page gives all its groups.
 const COLLECT_TIME: Duration = Duration::from_secs(1);
+/// A scan that goes on behind so many keys is worth several threads.
+const CUT_AFTER_KEYS: u64 = 32_768;
 /// Memory of the steps of one page.
 pub const MEMORY_BYTES_MAX: u64 = 256 << 20;
 
@@ -35,6 +40,8 @@ pub struct PageTask {
     pub input: Input,
     /// Rows asked for at most; 0 for no wish.
     pub rows_max: u64,
+    /// Threads that may share what this page leaves.
+    pub parts: usize,
     /// The caller does not wait any more.
     pub cancelled: Arc<AtomicBool>,
 }
@@ -43,6 +50,8 @@ pub struct PageTask {
 pub struct Page {
     pub data: Bytes,
     pub progress: Progress,
+    /// Between the parts of what is left.
+    pub cuts: Vec<Bytes>,
     /// Nothing of it depended on warnings or failed.
     pub clean: bool,
 }
@@ -50,17 +59,20 @@ pub struct Page {
 /// Runs a page to its end.
 pub fn run(task: PageTask) -> Result<Page, Error> {
     let started = Instant::now();
-    let PageTask { plan, ctx, mut input, rows_max, cancelled } = task;
+    let PageTask { plan, ctx, mut input, rows_max, parts, cancelled } = task;
     let (filter, steps) = split_filter(plan.steps);
     input.filter = filter;
+    input.wanted =
+        steps.first().and_then(Step::needs).unwrap_or_else(|| (0..input.spec.columns.len()).collect());
     let collects = steps.iter().any(Step::collects);
     let bounds = PageBounds {
         rows: if collects || rows_max == 0 { usize::MAX } else { rows_max as usize },
         bytes: if collects { usize::MAX } else { PAGE_BYTES_MAX },
+        keys: if parts > 1 { CUT_AFTER_KEYS } else { u64::MAX },
         time: if collects { COLLECT_TIME } else { ROWS_TIME },
     };
+    let schema = input.spec.arrow();
     let source = Source::new(input, bounds);
-    let schema = Arc::clone(source.schema());
     // Read while the steps run, and looked at when they are done.
     let source = Arc::new(Mutex::new(source));
     let failure = Arc::new(Mutex::new(None));
@@ -76,11 +88,12 @@ pub fn run(task: PageTask) -> Result<Page, Error> {
         return Err(error);
     }
     let progress = source.lock().progress().clone();
+    let cuts = if parts > 1 { source.lock().cuts(parts)? } else { Vec::new() };
     let (kept, count) = wire::encode_warnings(&ctx.warnings);
     let mut answer = copr::Answer { warnings: kept, warning_count: count, ..copr::Answer::default() };
     match result {
         Ok((batches, schema)) => {
-            let batches: Vec<_> = batches.into_iter().filter(|batch| batch.num_rows() > 0).collect();
+            let batches = joined(batches, &schema)?;
             let sizes = batches.iter().map(|batch| {
                 batch.columns().iter().map(|array| array.get_array_memory_size() as u64).sum::<u64>()
             });
@@ -88,6 +101,8 @@ pub fn run(task: PageTask) -> Result<Page, Error> {
                 scanned_keys: progress.scanned_keys,
                 scanned_bytes: progress.scanned_bytes,
                 kept_keys: progress.kept_keys,
+                filed_keys: progress.filed_keys,
+                skipped_keys: progress.skipped_keys,
                 returned_rows: batches.iter().map(|batch| batch.num_rows() as u64).sum(),
                 time_ns: started.elapsed().as_nanos() as u64,
                 memory_max_bytes: sizes.sum(),
@@ -97,7 +112,23 @@ pub fn run(task: PageTask) -> Result<Page, Error> {
         Err(error) => answer.error = Some(wire::encode_error(&error)),
     }
     let clean = answer.error.is_none() && answer.warning_count == 0;
-    Ok(Page { data: answer.encode_to_vec().into(), progress, clean })
+    Ok(Page { data: answer.encode_to_vec().into(), progress, cuts, clean })
+}
+
+/// Few rows of many blocks travel together: each batch costs every operator that it passes.
+fn joined(batches: Vec<RecordBatch>, schema: &SchemaRef) -> Result<Vec<RecordBatch>, ExprError> {
+    let (mut rows, mut bytes) = (0, 0);
+    let fits = |last: &RecordBatch, next: &RecordBatch| {
+        rows += last.num_rows();
+        bytes += last.columns().iter().map(coded::plain_size).sum::<usize>();
+        let fits = rows + next.num_rows() <= BATCH_ROWS_MAX && bytes < JOINED_BYTES_MAX;
+        if !fits {
+            (rows, bytes) = (0, 0);
+        }
+        fits
+    };
+    let batches: Vec<_> = batches.into_iter().filter(|batch| batch.num_rows() > 0).collect();
+    batches.chunk_by(fits).map(|some| Ok(concat_batches(schema, some)?)).collect()
 }
 
 /// Conditions right behind the scan go into it.

@@ -1,25 +1,24 @@
 //! Visible rows of ranges as batches.
 //!
-//! Columns that the first filter needs are decoded first; the rest only of rows that pass it. Where a range is scanned again and again,
-//! decoded columns are kept ([`super::columns`]).
+//! They come from the engine, or, where a range is scanned again and again, from its decoded columns ([`super::cache`]).
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use arrow::array::{Array, ArrayRef, BooleanArray};
-use arrow::compute::filter as keep;
-use arrow::datatypes::{Field, Schema, SchemaRef};
+use arrow::array::{Array, ArrayRef, BinaryBuilder, UInt32Array};
+use arrow::compute::take_arrays;
 use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
 use rutile_expr::store_plan::scan::{PREFIX_LEN, ScanDecoder, ScanSpec};
-use rutile_expr::{EvalContext, Expr, batch};
+use rutile_expr::{EvalContext, Expr, coded};
 use rutile_proto::codec;
-use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::IsolationLevel;
 
-use super::block::{Block, Patched, RowKeys};
-use super::columns::{ColumnCache, Piece, Reading, Scan};
+use super::block::{Block, Patched, Rows};
+use super::cache::{ColumnCache, Piece, Reading, Scan};
+use super::column::{Column, Limits};
+use super::cuts;
 use crate::mvcc::ReadOptions;
 use crate::mvcc::pair::PairKey;
 use crate::mvcc::scanner::Scanner;
@@ -30,11 +29,13 @@ use crate::txn;
 const BATCH_ROWS_MIN: usize = 64;
 pub const BATCH_ROWS_MAX: usize = 4096;
 /// A batch of long values ends earlier, to stay in the processor's cache.
-const BATCH_BYTES_MAX: usize = 512 << 10;
+const BATCH_BYTES_MAX: usize = 1 << 20;
 
 /// A scan that has read so much may leave its columns to the next one.
 const KEPT_AFTER_ROWS: u64 = 4096;
 const KEPT_AFTER_BYTES: u64 = 4 << 20;
+/// More ranges are keys that are looked up.
+const SCANNED_RANGES_MAX: usize = 4;
 
 /// `[start, end)` in request form.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -49,6 +50,8 @@ pub struct PageBounds {
     /// Rows given; `usize::MAX` for steps that give fewer than they take.
     pub rows: usize,
     pub bytes: usize,
+    /// Keys looked at.
+    pub keys: u64,
     pub time: Duration,
 }
 
@@ -63,6 +66,10 @@ pub struct Input {
     pub ctx: Arc<EvalContext>,
     /// Conditions on the scan's columns.
     pub filter: Vec<Expr>,
+    /// The columns that are needed of rows that pass.
+    pub wanted: Vec<usize>,
+    /// What is decoded may be asked for again.
+    pub keeps: bool,
     /// What earlier scans have decoded.
     pub cache: Arc<ColumnCache>,
 }
@@ -80,6 +87,9 @@ pub struct Progress {
     pub scanned_bytes: u64,
     /// Of the keys, those whose columns were decoded already.
     pub kept_keys: u64,
+    /// Of these, those that came from files, and those of blocks in which no row could pass.
+    pub filed_keys: u64,
+    pub skipped_keys: u64,
     /// Where the scan stopped before its end: the first key not read (the end of what is not read, backwards).
     pub stopped_at: Option<Bytes>,
     /// Of a key that was read, a version newer than the snapshot was met.
@@ -93,6 +103,9 @@ pub enum Error {
     Txn(#[from] txn::Error),
     #[error(transparent)]
     Expr(#[from] rutile_expr::Error),
+    /// A file of kept columns is damaged; the engine has their rows.
+    #[error("kept columns: {0}")]
+    Unreadable(std::io::Error),
     /// The caller does not wait any more.
     #[error("cancelled")]
     Cancelled,
@@ -104,58 +117,23 @@ impl From<crate::mvcc::Error> for Error {
     }
 }
 
-/// Values of pairs whose remaining columns are decoded later, back to back.
-#[derive(Default)]
-struct Kept {
-    bytes: Vec<u8>,
-    /// Ends of key and value of each pair.
-    ends: Vec<(usize, usize)>,
-}
-
-impl Kept {
-    fn clear(&mut self) {
-        self.bytes.clear();
-        self.ends.clear();
-    }
-
-    fn push(&mut self, key: &[u8], value: &[u8]) {
-        self.bytes.extend_from_slice(key);
-        let key_end = self.bytes.len();
-        self.bytes.extend_from_slice(value);
-        self.ends.push((key_end, self.bytes.len()));
-    }
-
-    fn pair(&self, at: usize) -> (&[u8], &[u8]) {
-        let start = if at == 0 { 0 } else { self.ends[at - 1].1 };
-        let (key_end, end) = self.ends[at];
-        (&self.bytes[start..key_end], &self.bytes[key_end..end])
-    }
-}
-
-/// Reads batch by batch.
+/// Reads batch by batch. Batches are coded ([`coded`]), and have the wanted columns only.
 pub struct Source {
     input: Input,
+    /// Of each condition of the filter.
+    limits: Vec<Option<Limits>>,
+    /// Over the first range.
     scanner: Option<Scanner>,
-    schema: SchemaRef,
-    /// Columns that the filter needs, and the others.
-    first: ScanDecoder,
-    rest: Option<ScanDecoder>,
-    first_columns: Vec<usize>,
-    rest_columns: Vec<usize>,
-    /// The filter over the first columns, and over all.
-    filter: Vec<Expr>,
-    whole_filter: Vec<Expr>,
-    /// Of the first range; `None` where nothing decoded may be taken or kept.
+    decoder: ScanDecoder,
+    /// Of the pairs in the decoder.
+    decoded_bytes: usize,
+    /// The first range; `None` where nothing is to be kept.
     scanned: Option<Range>,
     reading: Option<Reading>,
-    /// What the batch being read covers.
-    covered: Range,
-    first_schema: SchemaRef,
-    kept: Kept,
-    /// Of the batch's rows, if it is to be kept.
-    keys: RowKeys,
-    /// From when on the batch is seen as it is, if it is to be kept.
-    settled: Option<Timestamp>,
+    /// Rows are looked up: there are few in each of many ranges.
+    looks_up: bool,
+    /// It has come so far that it keeps what it reads.
+    is_long: bool,
     batch_rows: usize,
     /// A kept block of so many rows is being read, for further columns.
     block_rows: usize,
@@ -170,69 +148,40 @@ impl Source {
     /// A source at the beginning of its ranges.
     #[must_use]
     pub fn new(mut input: Input, bounds: PageBounds) -> Source {
-        let schema = input.spec.arrow();
-        let columns = input.spec.columns.len();
-        let filter = std::mem::take(&mut input.filter);
-        let mut needed: Vec<usize> = filter.iter().flat_map(Expr::columns).collect();
-        needed.sort_unstable();
-        needed.dedup();
+        input.ranges.retain(|range| range.start < range.end);
         let plain = input.options.isolation == IsolationLevel::Si && input.options.access_locks.is_empty();
         // What is kept belongs to one table.
         let table =
             |range: Option<&Range>| range.and_then(|range| range.start.get(..PREFIX_LEN).map(<[u8]>::to_vec));
         let is_of_one = table(input.ranges.front()) == table(input.ranges.back());
-        let keeps_any = plain && is_of_one && !input.desc && bounds.rows >= BATCH_ROWS_MAX;
-        let scanned = keeps_any.then(|| input.ranges.front().cloned());
-        let scanned = scanned.flatten();
-        let reading = scanned.as_ref().and_then(|first| input.cache.open(&input.scan(first)));
-        let keeps = reading.is_some();
-        let lazily = !filter.is_empty() && needed.len() < columns && !keeps;
-        let first_columns: Vec<usize> = if lazily { needed } else { (0..columns).collect() };
-        let rest_columns: Vec<usize> =
-            if lazily { (0..columns).filter(|at| !first_columns.contains(at)).collect() } else { Vec::new() };
-        let place = |at: usize| first_columns.iter().position(|own| *own == at).unwrap_or(at);
-        let whole_filter = filter.clone();
-        let filter = filter.into_iter().map(|expr| expr.map_columns(&place)).collect();
-        let decoder = |columns: &[usize], rows: usize| {
-            let (spec, ctx) = (Arc::clone(&input.spec), Arc::clone(&input.ctx));
-            ScanDecoder::of_columns(spec, columns.to_vec(), ctx, rows)
-        };
-        let first = decoder(&first_columns, 1024);
-        let rest = lazily.then(|| decoder(&rest_columns, 256));
-        let fields: Vec<Field> = first_columns.iter().map(|at| schema.field(*at).clone()).collect();
-        input.options.key_only =
-            !first.needs_value() && rest.as_ref().is_none_or(|decoder| !decoder.needs_value());
+        let takes_any = plain && is_of_one && !input.desc && bounds.rows >= BATCH_ROWS_MAX;
+        let first = input.ranges.front().filter(|_| takes_any).cloned();
+        let reading = first.as_ref().and_then(|first| input.cache.open(&input.scan(first)));
+        let looks_up = input.ranges.len() > SCANNED_RANGES_MAX;
+        let decoder = ScanDecoder::new(Arc::clone(&input.spec), Arc::clone(&input.ctx), BATCH_ROWS_MIN);
+        input.options.key_only = !decoder.needs_value();
         Source {
-            input,
+            limits: input
+                .filter
+                .iter()
+                .map(|condition| Limits::of(condition, &input.spec, &input.ctx))
+                .collect(),
             scanner: None,
-            first,
-            rest,
-            first_columns,
-            rest_columns,
-            filter,
-            whole_filter,
-            scanned,
+            decoder,
+            decoded_bytes: 0,
+            scanned: first.filter(|_| input.keeps && !looks_up),
+            batch_rows: if reading.is_some() { BATCH_ROWS_MAX } else { BATCH_ROWS_MIN },
             reading,
-            covered: Range { start: Bytes::new(), end: Bytes::new() },
-            first_schema: Arc::new(Schema::new(fields)),
-            schema,
-            kept: Kept::default(),
-            keys: RowKeys::default(),
-            settled: None,
+            looks_up,
+            is_long: false,
             block_rows: 0,
-            batch_rows: if keeps { BATCH_ROWS_MAX } else { BATCH_ROWS_MIN },
             bounds,
             started: Instant::now(),
             given_rows: 0,
             given_bytes: 0,
             progress: Progress::default(),
+            input,
         }
-    }
-
-    /// The schema of the batches.
-    #[must_use]
-    pub fn schema(&self) -> &SchemaRef {
-        &self.schema
     }
 
     /// What has been read so far.
@@ -241,81 +190,84 @@ impl Source {
         &self.progress
     }
 
+    /// Keys that cut what the page has left into so many parts at most, between kept blocks.
+    pub fn cuts(&self, parts: usize) -> Result<Vec<Bytes>, Error> {
+        let (Some(start), Some(last)) = (&self.progress.stopped_at, self.input.ranges.back()) else {
+            return Ok(Vec::new());
+        };
+        let left = Range { start: start.clone(), end: last.end.clone() };
+        let cuts = cuts::of(&left, parts, &self.input.snapshot)?.into_iter();
+        let between =
+            |cut: Bytes| self.reading.as_ref().and_then(|reading| reading.block_start(&cut)).unwrap_or(cut);
+        let mut cuts: Vec<Bytes> = cuts.map(between).filter(|cut| cut > start).collect();
+        cuts.dedup();
+        Ok(cuts)
+    }
+
     fn page_is_full(&self) -> bool {
         self.given_rows >= self.bounds.rows
             || self.given_bytes >= self.bounds.bytes
+            || self.progress.scanned_keys >= self.bounds.keys
             || (self.progress.scanned_keys > 0 && self.started.elapsed() >= self.bounds.time)
     }
 
-    /// The next rows that pass the filter (perhaps none); `None` at the end of the ranges, or of the page.
+    fn keeps(&self) -> bool {
+        self.reading.is_some() && self.scanned.is_some()
+    }
+
+    /// The next rows that pass the filter; `None` at the end of the ranges, or of the page.
     pub fn next(&mut self) -> Result<Option<RecordBatch>, Error> {
         loop {
-            if self.scanner.is_none() {
-                let Some(mut range) = self.input.ranges.pop_front() else { return self.end() };
-                if self.page_is_full() {
-                    let at = if self.input.desc { range.end.clone() } else { range.start.clone() };
-                    self.progress.stopped_at = Some(at);
-                    return self.end();
-                }
-                self.block_rows = 0;
-                match self.reading.as_ref().map(|reading| reading.next(&range)) {
-                    Some(Piece::Kept { block, columns }) => {
-                        return self.kept_batch(&block, columns, 0, &range).map(Some);
-                    }
-                    Some(Piece::Changed { block, keys }) => {
-                        let block = self.patch(&block, &keys, &range)?;
-                        if let Some(columns) = block.columns(&self.input.spec) {
-                            return self.kept_batch(&block, columns, keys.len(), &range).map(Some);
-                        }
-                        self.block_rows = block.keys.len();
-                        range.end = self.skip_to(&block.range.end, &range);
-                    }
-                    Some(Piece::Unread { end, rows }) => {
-                        self.block_rows = rows;
-                        range.end = self.skip_to(&end, &range);
-                    }
-                    None => {}
-                }
-                let (lower, upper) = (encoded(&range.start), encoded(&range.end));
-                let (snapshot, options) = (&self.input.snapshot, self.input.options.clone());
-                self.scanner = Some(Scanner::new(snapshot, &lower, &upper, self.input.desc, options));
-                self.covered.end = range.start.clone();
-                self.input.ranges.push_front(range);
-            } else if self.page_is_full() {
-                self.progress.stopped_at = self.position()?;
-                return self.end();
-            }
-            self.consider_keeping()?;
-            let more = self.read_batch()?;
-            if self.reading.is_some() {
-                let start = std::mem::take(&mut self.covered.end);
-                let end = if more { self.position()? } else { None };
-                let end = end.or_else(|| Some(self.input.ranges.front()?.end.clone())).unwrap_or_default();
-                self.covered = Range { start, end };
-            }
-            if !more {
-                self.scanner = None;
-                self.input.ranges.pop_front();
-            }
-            if self.first.rows() > 0 {
-                return self.finish_batch().map(Some);
+            self.input.ctx.check_killed()?;
+            let next = self.input.ranges.front();
+            let found = if next.is_some() && !self.page_is_full() {
+                self.step()?
+            } else if self.decoder.rows() > 0 {
+                self.decoded()?
+            } else {
+                let at =
+                    |range: &Range| if self.input.desc { range.end.clone() } else { range.start.clone() };
+                self.progress.stopped_at = next.map(at);
+                return Ok(None);
+            };
+            if let Some(found) = found {
+                let size = |at: &usize| coded::plain_size(found.column(*at));
+                self.given_rows += found.num_rows();
+                self.given_bytes += self.input.wanted.iter().map(size).sum::<usize>();
+                return Ok(Some(found));
             }
         }
     }
 
-    /// What is left of a range behind `end` comes next; answers where that begins.
-    fn skip_to(&mut self, end: &Bytes, range: &Range) -> Bytes {
-        if *end < range.end {
-            self.input.ranges.push_front(Range { start: end.clone(), end: range.end.clone() });
+    /// Goes on at the beginning of the ranges, in a block or in the engine.
+    fn step(&mut self) -> Result<Option<RecordBatch>, Error> {
+        let Some(reading) = self.reading.as_ref().filter(|_| self.scanner.is_none()) else {
+            return self.read();
+        };
+        let (taken, block) = match reading.next(&self.input.ranges) {
+            Piece::Unread { end, rows } => return self.read_to(&end, rows),
+            // To patch a block costs more than to read a few rows.
+            Piece::Changed { block, .. } if self.looks_up => return self.read_to(&block.range.end, 0),
+            // Rows come in their order.
+            _ if self.decoder.rows() > 0 => return self.decoded(),
+            Piece::Kept { block, ranges } => (self.take(&block, ranges, 0), block),
+            Piece::Changed { block, keys } => {
+                (self.patch(&block, &keys).and_then(|patched| self.take(&patched, 1, keys.len())), block)
+            }
+        };
+        if let (Err(Error::Unreadable(error)), Some(reading)) = (&taken, &self.reading) {
+            tracing::warn!(%error, "kept columns cannot be read from their file; they are decoded anew");
+            reading.forget(&block);
+            return self.read_to(&block.range.end, 0);
         }
-        end.min(&range.end).clone()
+        taken
     }
 
-    /// A kept block with what has changed read anew, which takes its place.
-    fn patch(&mut self, block: &Block, keys: &[Vec<u8>], range: &Range) -> Result<Arc<Block>, Error> {
-        let Input { snapshot, options, ctx, .. } = &self.input;
-        let end = block.range.end.clone().min(range.end.clone());
-        let part = Range { start: range.start.clone(), end };
+    /// A kept block with what has changed in the first range read anew, which takes its place.
+    fn patch(&mut self, block: &Block, keys: &[Vec<u8>]) -> Result<Arc<Block>, Error> {
+        let Input { snapshot, options, ctx, ranges, .. } = &self.input;
+        let part =
+            Range { start: ranges[0].start.clone(), end: (&block.range.end).min(&ranges[0].end).clone() };
         let Patched { block, lasts } = block.patched(&part, keys, snapshot, options, ctx)?;
         let block = Arc::new(block);
         self.progress.newer_seen |= !lasts;
@@ -325,186 +277,165 @@ impl Source {
         Ok(block)
     }
 
-    /// A scan that has come far keeps what it reads, unless that would mean to decode more than it needs.
-    fn consider_keeping(&mut self) -> Result<(), Error> {
-        let is_long =
-            self.progress.scanned_keys >= KEPT_AFTER_ROWS || self.progress.scanned_bytes >= KEPT_AFTER_BYTES;
-        if self.reading.is_none() && self.rest.is_none() && is_long {
-            self.begin_keeping();
-            if let Some(at) = self.position()?.filter(|_| self.reading.is_some()) {
-                self.covered.end = at;
-            }
+    /// The rows that a block has of the first so many ranges; `changed` were read anew.
+    fn take(&mut self, block: &Block, ranges: usize, changed: usize) -> Result<Option<RecordBatch>, Error> {
+        let Some(columns) = block.columns(&self.input.spec) else {
+            return self.read_to(&block.range.end, block.rows);
+        };
+        let places = block.rows_in(self.input.ranges.iter().take(ranges))?;
+        let rows: usize = places.iter().map(Rows::len).sum();
+        let verdict = |limits: &Limits| limits.verdict(columns[limits.column], &self.input.ctx);
+        let verdicts: Vec<Option<bool>> =
+            self.limits.iter().map(|limits| limits.as_ref().and_then(verdict)).collect();
+        let mut found = None;
+        if verdicts.contains(&Some(false)) {
+            self.progress.skipped_keys += rows as u64;
+        } else {
+            let arrays =
+                picked(columns.iter().map(|column| column.read()).collect::<Result<_, _>>()?, &places)?;
+            let bytes = arrays.iter().map(coded::plain_size).sum();
+            self.progress.scanned_bytes += bytes as u64;
+            self.progress.filed_keys +=
+                if columns.iter().any(|column| column.is_filed()) { rows as u64 } else { 0 };
+            self.input.snapshot.count_read(rows, bytes);
+            found = self.filtered(arrays, rows, &verdicts)?;
         }
-        Ok(())
-    }
-
-    fn begin_keeping(&mut self) {
-        let Some(range) = self.scanned.take() else { return };
-        self.reading = self.input.cache.begin(&self.input.scan(&range));
-    }
-
-    /// The page is over: the next scan may find it worth keeping.
-    fn end(&mut self) -> Result<Option<RecordBatch>, Error> {
-        if self.progress.scanned_keys >= KEPT_AFTER_ROWS && self.reading.is_none() {
-            self.begin_keeping();
-        }
-        Ok(None)
-    }
-
-    /// The rows of a block that are in a range; `changed` were read anew.
-    fn kept_batch(
-        &mut self,
-        block: &Block,
-        mut columns: Vec<ArrayRef>,
-        changed: usize,
-        range: &Range,
-    ) -> Result<RecordBatch, Error> {
-        self.skip_to(&block.range.end, range);
-        let (first, rows) = block.rows_in(range);
-        if rows < block.keys.len() {
-            columns.iter_mut().for_each(|array| *array = array.slice(first, rows));
-        }
-        let bytes = columns.iter().map(|array| array.get_array_memory_size()).sum();
         self.progress.scanned_keys += rows as u64;
         self.progress.kept_keys += rows.saturating_sub(changed) as u64;
-        self.progress.scanned_bytes += bytes as u64;
-        self.input.snapshot.count_read(rows, bytes);
-        let found = self.whole_batch(columns, rows)?;
-        self.count(&found);
+        self.input.ranges.drain(..ranges - 1);
+        self.cut_first_range(&block.range.end);
+        self.input.ranges.pop_front();
         Ok(found)
     }
 
-    /// The rows that pass the filter, of all columns as they are stored.
-    fn whole_batch(&self, columns: Vec<ArrayRef>, rows: usize) -> Result<RecordBatch, Error> {
-        let columns = self.input.spec.columns.iter().zip(columns);
-        let columns = columns.map(|(column, array)| column.in_session(array, &self.input.ctx)).collect();
-        let found = batch::of_arrays(&self.schema, columns, rows)?;
-        Ok(batch::filter(found, &self.whole_filter, &self.input.ctx)?)
+    /// The rows that pass the filter, if any does, of columns as they are stored. Conditions with a verdict hold for all.
+    fn filtered(
+        &self,
+        arrays: Vec<ArrayRef>,
+        rows: usize,
+        verdicts: &[Option<bool>],
+    ) -> Result<Option<RecordBatch>, Error> {
+        let Input { spec, ctx, filter, wanted, .. } = &self.input;
+        let arrays = spec.columns.iter().zip(arrays).map(|(column, array)| column.in_session(array, ctx));
+        let all = coded::batch_of(arrays.collect(), rows)?;
+        let open = filter.iter().enumerate().filter(|(at, _)| verdicts.get(*at).is_none_or(Option::is_none));
+        let passing = coded::passing(&all, &open.map(|(_, condition)| condition).collect::<Vec<_>>(), ctx)?;
+        Ok((passing.count_set_bits() > 0).then(|| coded::select(&all, &passing, wanted)).transpose()?)
     }
 
-    fn count(&mut self, found: &RecordBatch) {
-        self.given_rows += found.num_rows();
-        self.given_bytes += found.columns().iter().map(|array| array.get_array_memory_size()).sum::<usize>()
-            * usize::from(found.num_rows() > 0);
+    /// What the first range has behind `end` becomes the second one.
+    fn cut_first_range(&mut self, end: &Bytes) {
+        let first = &mut self.input.ranges[0];
+        if *end < first.end {
+            let start = std::mem::replace(&mut first.start, end.clone());
+            self.input.ranges.push_front(Range { start, end: end.clone() });
+        }
     }
 
-    /// The first key that is not read yet; backwards, the last that is.
-    fn position(&self) -> Result<Option<Bytes>, Error> {
-        let Some(scanner) = &self.scanner else { return Ok(None) };
-        let last = scanner.last_key()?;
-        Ok(last.map(|mut key| {
-            if !self.input.desc {
-                key.push(0);
-            }
-            key.into()
-        }))
+    /// Begins to read the engine up to a key; `block_rows` are expected there if it is the end of a block.
+    fn read_to(&mut self, end: &Bytes, block_rows: usize) -> Result<Option<RecordBatch>, Error> {
+        self.cut_first_range(end);
+        self.block_rows = block_rows;
+        self.read()
     }
 
-    /// Decodes pairs of the current range; false at its end.
-    fn read_batch(&mut self) -> Result<bool, Error> {
-        let (wanted, bytes_max) = match self.block_rows {
+    /// Decodes pairs of the first range. Those of short ranges wait for more, unless they are kept.
+    fn read(&mut self) -> Result<Option<RecordBatch>, Error> {
+        let mut covered = self.input.ranges[0].clone();
+        let mut keys = self.keeps().then(BinaryBuilder::new);
+        let mut scanner = self.scanner.take().unwrap_or_else(|| {
+            let Input { snapshot, options, desc, .. } = &self.input;
+            Scanner::new(snapshot, &encoded(&covered.start), &encoded(&covered.end), *desc, options.clone())
+        });
+        let more = self.decode(&mut scanner, keys.as_mut())?;
+        let settled = scanner.take_settled();
+        self.progress.newer_seen |= settled.is_none();
+        let left = &mut self.input.ranges[0];
+        match if more { scanner.last_key()? } else { None } {
+            Some(last) if self.input.desc => left.end = last.into(),
+            Some(last) => left.start = [&last[..], &[0]].concat().into(),
+            None => left.start = left.end.clone(),
+        }
+        covered.end = left.start.clone();
+        if left.start < left.end {
+            self.scanner = Some(scanner);
+        } else {
+            self.input.ranges.pop_front();
+        }
+        let rows = self.decoder.rows();
+        if let (Some(reading), Some(mut keys), Some(ts)) = (&self.reading, keys, settled)
+            && rows > 0
+        {
+            let columns: Vec<Column> = self.decoder.finish_stored().into_iter().map(Column::new).collect();
+            let arrays = columns.iter().map(Column::read).collect::<Result<_, _>>()?;
+            reading.keep(covered, &keys.finish(), ts, columns);
+            self.decoded_bytes = 0;
+            self.consider_keeping();
+            return self.filtered(arrays, rows, &[]);
+        }
+        self.consider_keeping();
+        if rows > 0 && (more || self.keeps()) { self.decoded() } else { Ok(None) }
+    }
+
+    /// Fills the decoder; false if the scanner ends before.
+    fn decode(&mut self, scanner: &mut Scanner, mut keys: Option<&mut BinaryBuilder>) -> Result<bool, Error> {
+        let (wanted, bytes_max) = match std::mem::take(&mut self.block_rows) {
             0 => (self.batch_rows, BATCH_BYTES_MAX),
             rows => (rows.max(self.batch_rows) + 1, 2 * BATCH_BYTES_MAX),
         };
-        let keeps = self.reading.is_some();
-        self.keys = RowKeys::default();
         self.batch_rows = (self.batch_rows * 4).min(BATCH_ROWS_MAX);
-        self.kept.clear();
-        let Some(scanner) = &mut self.scanner else { return Ok(false) };
-        let (first, rest, kept, keys) = (&mut self.first, &self.rest, &mut self.kept, &mut self.keys);
-        let keep_key = rest.as_ref().is_some_and(ScanDecoder::needs_key);
-        let with_key = first.needs_key() || keep_key || keeps;
-        let (mut bytes, mut rows) = (0, 0);
+        let (decoder, bytes) = (&mut self.decoder, &mut self.decoded_bytes);
+        let with_key = decoder.needs_key() || keys.is_some();
+        let before = (decoder.rows(), *bytes);
         let mut raw = Vec::with_capacity(64);
         let more = scanner.visit(&mut |key: PairKey<'_>, value: &[u8]| {
-            bytes += key.len() + value.len();
+            *bytes += key.len() + value.len();
             raw.clear();
             if with_key {
                 key.raw_into(&mut raw)?;
             }
-            first.push(&raw, value).map_err(Error::Expr)?;
-            if rest.is_some() {
-                kept.push(if keep_key { &raw } else { &[] }, value);
+            decoder.push(&raw, value).map_err(Error::Expr)?;
+            if let Some(keys) = &mut keys {
+                keys.append_value(&raw);
             }
-            if keeps {
-                keys.push(&raw);
-            }
-            rows += 1;
-            Ok::<bool, Error>(rows < wanted && bytes < bytes_max)
+            Ok::<bool, Error>(decoder.rows() < wanted && *bytes < bytes_max)
         })?;
-        self.settled = scanner.take_settled();
-        self.progress.newer_seen |= self.settled.is_none();
+        let (rows, bytes) = (decoder.rows() - before.0, *bytes - before.1);
         self.progress.scanned_keys += rows as u64;
         self.progress.scanned_bytes += bytes as u64;
         self.input.snapshot.count_read(rows, bytes);
         Ok(more)
     }
 
-    /// Filters what was read, and decodes the other columns of what passes.
-    fn finish_batch(&mut self) -> Result<RecordBatch, Error> {
-        let rows = self.first.rows();
-        if let Some(reading) = &self.reading {
-            let arrays = self.first.finish_stored();
-            if let Some(ts) = self.settled {
-                reading.keep(self.covered.clone(), &self.keys, ts, arrays.clone());
-            }
-            let found = self.whole_batch(arrays, rows)?;
-            self.count(&found);
-            return Ok(found);
-        }
-        let arrays = self.first.finish();
-        let mut found = batch::of_arrays(&self.first_schema, arrays, rows)?;
-        if let Some(mut rest) = self.rest.take() {
-            let passes = self.passing(&found)?;
-            for at in passes.values().set_indices() {
-                let (key, value) = self.kept.pair(at);
-                rest.push(key, value)?;
-            }
-            let count = rest.rows();
-            let others = rest.finish();
-            self.rest = Some(rest);
-            found = self.assemble(&found, &passes, others, count)?;
-        } else {
-            found = batch::filter(found, &self.filter, &self.input.ctx)?;
-        }
-        self.count(&found);
-        Ok(found)
+    /// What passes of the rows in the decoder.
+    fn decoded(&mut self) -> Result<Option<RecordBatch>, Error> {
+        let (rows, arrays) = (self.decoder.rows(), self.decoder.finish_stored());
+        self.decoded_bytes = 0;
+        self.filtered(arrays, rows, &[])
     }
 
-    /// Which rows pass the whole filter; none is NULL.
-    fn passing(&self, first: &RecordBatch) -> Result<BooleanArray, Error> {
-        let mut passes: Option<BooleanArray> = None;
-        for predicate in &self.filter {
-            let truth: BooleanArray = predicate.eval_predicate(&self.input.ctx, first)?;
-            let truth = match truth.nulls() {
-                Some(nulls) => BooleanArray::new(truth.values() & nulls.inner(), None),
-                None => truth,
-            };
-            passes = Some(match passes {
-                None => truth,
-                Some(before) => BooleanArray::new(before.values() & truth.values(), None),
-            });
-        }
-        Ok(passes.unwrap_or_else(|| BooleanArray::from(vec![true; first.num_rows()])))
+    /// A scan that has come far keeps what it reads from here on, and leaves the engine's cache to others.
+    fn consider_keeping(&mut self) {
+        let is_long =
+            self.progress.scanned_keys >= KEPT_AFTER_ROWS || self.progress.scanned_bytes >= KEPT_AFTER_BYTES;
+        let Some(first) = self.scanned.as_ref().filter(|_| is_long && !self.is_long) else { return };
+        self.is_long = true;
+        self.reading = self.input.cache.begin(&self.input.scan(first));
+        self.input.options.skip_cache |= self.reading.is_some();
+        self.scanner = None;
     }
+}
 
-    /// All columns in their order.
-    fn assemble(
-        &self,
-        first: &RecordBatch,
-        passes: &BooleanArray,
-        others: Vec<ArrayRef>,
-        rows: usize,
-    ) -> Result<RecordBatch, Error> {
-        let mut arrays: Vec<Option<ArrayRef>> = vec![None; self.schema.fields().len()];
-        for (array, at) in first.columns().iter().zip(&self.first_columns) {
-            arrays[*at] = Some(keep(array, passes).map_err(rutile_expr::Error::from)?);
-        }
-        for (array, at) in others.into_iter().zip(&self.rest_columns) {
-            arrays[*at] = Some(array);
-        }
-        Ok(batch::of_arrays(&self.schema, arrays.into_iter().flatten().collect(), rows)?)
+/// Some rows of arrays.
+fn picked(arrays: Vec<ArrayRef>, places: &[Rows]) -> Result<Vec<ArrayRef>, rutile_expr::Error> {
+    if let [rows] = places {
+        let slice = |array: ArrayRef| {
+            if array.len() == rows.len() { array } else { array.slice(rows.start, rows.len()) }
+        };
+        return Ok(arrays.into_iter().map(slice).collect());
     }
+    let rows = UInt32Array::from_iter_values(places.iter().cloned().flatten().map(|row| row as u32));
+    Ok(take_arrays(&arrays, &rows, None)?)
 }
 
 fn encoded(raw: &[u8]) -> Vec<u8> {

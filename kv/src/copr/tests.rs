@@ -16,6 +16,8 @@ use rutile_proto::kvrpcpb::{CommitRequest, Context, Mutation, Op, PrewriteReques
 use rutile_proto::{codec, copr, coprocessor};
 
 use super::Endpoint;
+use super::cache::ColumnCache;
+use super::files::Files;
 use crate::txn::Scheduler;
 use crate::txn::test_kv::{TestKv, test_scheduler};
 
@@ -79,10 +81,15 @@ fn request_of(scan: Arc<ScanSpec>, steps: Vec<Step>, desc: bool, ts: u64) -> cop
     }
 }
 
+fn endpoint(txns: &Scheduler, in_memory: usize, in_files: u64) -> Endpoint {
+    let cache = ColumnCache::new(in_memory, Files::new(std::env::temp_dir(), in_files));
+    Endpoint::start(txns.clone(), 2, cache).unwrap()
+}
+
 impl Store {
     fn new() -> Store {
         let (txns, kv) = test_scheduler();
-        Store { endpoint: Endpoint::start(txns.clone(), 2, 64 << 20).unwrap(), txns, kv }
+        Store { endpoint: endpoint(&txns, 64 << 20, 0), txns, kv }
     }
 
     /// Rows without a value are deleted.
@@ -121,8 +128,13 @@ impl Store {
 
     /// The same data behind an endpoint that keeps no columns.
     fn without_cache(&self) -> Store {
+        self.with_room(0, 0)
+    }
+
+    /// The same data behind an endpoint with room for so many bytes of columns.
+    fn with_room(&self, in_memory: usize, in_files: u64) -> Store {
         let (txns, kv) = (self.txns.clone(), Arc::clone(&self.kv));
-        Store { endpoint: Endpoint::start(txns.clone(), 2, 0).unwrap(), txns, kv }
+        Store { endpoint: endpoint(&txns, in_memory, in_files), txns, kv }
     }
 
     async fn ask(&self, request: coprocessor::Request) -> coprocessor::Response {
@@ -210,7 +222,7 @@ async fn pages_go_on_where_they_stopped() {
 async fn groups_and_first_rows() {
     let store = filled(1000).await;
     let count = AggregateCall { name: "count".into(), args: Vec::new(), ..AggregateCall::default() };
-    let step = Step::Aggregate { group: vec![column(1)], calls: vec![count] };
+    let step = Step::Aggregate { group: vec![column(1)], calls: vec![count], streams: false };
     let (mut groups, _) = store.rows(request(vec![step], false, 30)).await;
     groups.sort_by_key(|row| row[0].as_i64());
     assert_eq!(ints(&groups, 0), (0..10).collect::<Vec<_>>());

@@ -29,8 +29,11 @@ async fn scan(
         let summary = copr::Answer::decode(response.data).unwrap().summary.unwrap_or_default();
         cost.scanned_keys += summary.scanned_keys;
         cost.kept_keys += summary.kept_keys;
+        cost.filed_keys += summary.filed_keys;
+        cost.skipped_keys += summary.skipped_keys;
         let Some(covered) = response.range else { return Ok((all, cost)) };
-        request.ranges[0].start = covered.end;
+        request.ranges.retain(|range| range.end > covered.end);
+        request.ranges[0].start = covered.end.max(request.ranges[0].start.clone());
     }
 }
 
@@ -203,6 +206,11 @@ impl History {
             let start = self.rng.random_range(1..ROWS);
             let end = self.rng.random_range(start..=ROWS);
             asked.ranges = vec![coprocessor::KeyRange { start: key(start), end: key(end) }];
+        } else if self.rng.random_bool(0.2) {
+            // Rows are looked up.
+            let (step, len) = (self.rng.random_range(5..400), self.rng.random_range(1..5));
+            let range = |start| coprocessor::KeyRange { start: key(start), end: key(start + len) };
+            asked.ranges = (1..self.next).step_by(step).map(range).collect();
         }
         asked
     }
@@ -247,4 +255,37 @@ async fn a_change_that_is_not_noted_is_found() {
     let history = History::new(1).await;
     history.store.kv.unnoted.store(true, Ordering::Relaxed);
     assert!(history.run(80).await.is_err());
+}
+
+#[tokio::test]
+async fn columns_in_files_are_what_the_engine_has() {
+    let mut history = History::new(4).await;
+    history.store = history.store.with_room(1, 64 << 20);
+    let (kept, _) = history.run(80).await.unwrap();
+    assert!(kept > 20, "used: {kept}");
+}
+
+#[tokio::test]
+async fn a_damaged_file_costs_time_only() {
+    let store = filled(ROWS).await.with_room(1, 64 << 20);
+    let all = async |ts| scan(&store, request(Vec::new(), false, ts)).await.unwrap();
+    let (wanted, _) = all(100).await;
+    all(101).await;
+    assert_eq!(all(102).await.1.filed_keys, ROWS as u64);
+    store.endpoint.cache.files.damage();
+    let (got, cost) = all(103).await;
+    assert_eq!((got == wanted, cost.kept_keys), (true, 0));
+    assert_eq!(all(104).await.1.filed_keys, ROWS as u64);
+}
+
+#[tokio::test]
+async fn blocks_without_a_passing_row_are_skipped() {
+    let store = filled(ROWS).await;
+    let last = || request(vec![Step::Filter(vec![call("=", vec![column(0), Expr::int(ROWS)])])], false, 100);
+    for _ in 0..2 {
+        scan(&store, last()).await.unwrap();
+    }
+    let (rows, cost) = scan(&store, last()).await.unwrap();
+    assert_eq!(rows.len(), 1);
+    assert!(cost.skipped_keys >= 4096, "{cost:?}");
 }

@@ -1,19 +1,19 @@
 //! Decoded columns of what is scanned again and again.
 //!
-//! A long scan of a table's part of a region keeps its batches as arrays ([`Block`]); one that decodes some columns only where others pass a
-//! filter does so the second time. What is written later is noted ([`Notes`]): a scan takes its snapshot first, then the blocks that are
+//! A long scan of a table's part of a region keeps its batches as arrays ([`Block`]).
+//! What is written later is noted ([`Notes`]): a scan takes its snapshot first, then the blocks that are
 //! no newer than it, and reads anew only the keys that have changed since each was made. What it has made of a block takes the block's place.
 //!
 //! A batch is only kept if the scan met neither a lock nor a newer version in its range, so that any later snapshot sees the same but for
-//! what is noted: locks, too, are noted. Memory is bounded: what has not been used for a while makes room; if all of it is in use, nothing
-//! more is kept, so that a table larger than the room is held in part.
+//! what is noted: locks, too, are noted. Memory is bounded: what has not been used for a while makes room; if all of it is in use, what is
+//! scanned once more goes to [`Files`]. When these are full as well nothing more is kept, so that a table larger than the room is held in part.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use arrow::array::ArrayRef;
+use arrow::array::{Array, BinaryArray};
 use bytes::Bytes;
 use dashmap::DashMap;
 use parking_lot::Mutex;
@@ -21,12 +21,16 @@ use rutile_expr::store_plan::scan::{INDEX_ID_LEN, PREFIX_LEN, ScanSource, ScanSp
 use rutile_proto::codec;
 use rutile_proto::ids::Timestamp;
 
-use super::block::{Block, RowKeys, common_len};
+use super::block::Block;
+use super::column::Column;
+use super::files::Files;
 use super::source::{BATCH_ROWS_MAX, Range};
 use crate::raftstore::{Changed, Notes, RegionSnapshot};
 
 /// What has not been used for so long makes room.
 const IDLE: Duration = Duration::from_secs(30);
+/// The same in files.
+const IDLE_IN_FILES: Duration = Duration::from_secs(3600);
 /// A block that has grown to so many rows is read anew, as several.
 const ROWS_MAX: usize = 2 * BATCH_ROWS_MAX;
 /// How often room is looked for.
@@ -40,12 +44,15 @@ type Key = (u64, Vec<u8>);
 pub struct ColumnCache {
     bytes_max: usize,
     bytes: AtomicUsize,
+    pub(super) files: Files,
     parts: DashMap<Key, Arc<Part>>,
     swept: Mutex<Instant>,
 }
 
 #[derive(Debug)]
 struct Part {
+    /// When it was scanned first, and at which timestamp.
+    begun: (Instant, Timestamp),
     changed: Arc<Changed>,
     /// Of all keys that belong to it.
     notes: Arc<Notes>,
@@ -67,10 +74,10 @@ struct Kept {
     used: Instant,
 }
 
-/// What comes next in a range.
+/// What comes next in some ranges.
 pub enum Piece {
-    /// Rows of a block, with the columns asked for.
-    Kept { block: Arc<Block>, columns: Vec<ArrayRef> },
+    /// Rows of a block that has the columns asked for: so many ranges begin in it, and are as it has them.
+    Kept { block: Arc<Block>, ranges: usize },
     /// Rows of a block; of the range, these keys (in PD form) are to be read anew.
     Changed { block: Arc<Block>, keys: Vec<Vec<u8>> },
     /// To be read up to `end`; about `rows` are there if they are a block's, or 0.
@@ -96,12 +103,13 @@ pub struct Reading {
 }
 
 impl ColumnCache {
-    /// Keeps so many bytes at most.
+    /// Keeps so many bytes in memory at most, and more in files.
     #[must_use]
-    pub fn new(bytes_max: usize) -> Arc<ColumnCache> {
+    pub fn new(bytes_max: usize, files: Files) -> Arc<ColumnCache> {
         Arc::new(ColumnCache {
             bytes_max,
             bytes: AtomicUsize::new(0),
+            files,
             parts: DashMap::new(),
             swept: Mutex::new(Instant::now()),
         })
@@ -129,7 +137,14 @@ impl ColumnCache {
         let changed = scan.snapshot.changed()?;
         let key = scan.key()?;
         let notes = || changed.watch(&key.1);
-        let new = || Arc::new(Part { changed: Arc::clone(changed), notes: notes(), state: Mutex::default() });
+        let new = || {
+            Arc::new(Part {
+                begun: (Instant::now(), scan.ts),
+                changed: Arc::clone(changed),
+                notes: notes(),
+                state: Mutex::default(),
+            })
+        };
         let mut part = self.parts.entry(key.clone()).or_insert_with(new);
         if !Arc::ptr_eq(&part.changed, changed) || part.notes.have_ended() {
             // The region has left this store and come back, or the table was written to for long and not scanned.
@@ -160,10 +175,15 @@ impl ColumnCache {
             *swept = Instant::now();
             self.parts.retain(|_, part| {
                 let mut state = part.state.lock();
-                let idle = state.blocks.iter().filter(|(_, kept)| kept.used.elapsed() >= IDLE);
+                let idle = state.blocks.iter().filter(|(_, kept)| {
+                    let stays = kept.block.keys.is_filed() && self.files.have_room();
+                    kept.used.elapsed() >= if stays { IDLE_IN_FILES } else { IDLE }
+                });
                 let idle: Vec<Bytes> = idle.map(|(start, _)| start.clone()).collect();
                 self.bytes.fetch_sub(state.remove(&idle), Ordering::Relaxed);
-                !state.blocks.is_empty() || Arc::strong_count(part) > 1
+                !state.blocks.is_empty()
+                    || Arc::strong_count(part) > 1
+                    || part.begun.0.elapsed() < IDLE_IN_FILES
             });
         }
         fits()
@@ -193,9 +213,10 @@ impl State {
 }
 
 impl Reading {
-    /// What is at the beginning of a range.
+    /// What is at the beginning of the first of some ranges.
     #[must_use]
-    pub fn next(&self, range: &Range) -> Piece {
+    pub fn next(&self, ranges: &VecDeque<Range>) -> Piece {
+        let range = &ranges[0];
         let mut state = self.part.state.lock();
         loop {
             let Some((start, kept)) = state.at(&range.start) else { return state.gap(range) };
@@ -204,20 +225,44 @@ impl Reading {
             if block.ts > self.ts || block.applied > self.applied {
                 return Piece::Unread { end, rows: 0 };
             }
-            let part = Range { start: range.start.clone(), end: end.clone() };
+            let within = ranges.partition_point(|range| range.start < block.range.end);
+            let last = (&ranges[within - 1].end).min(&block.range.end);
+            let part = Range { start: range.start.clone(), end: last.clone() };
             let changed = self.changed_since(&part, block.applied);
-            let Some(keys) = changed.filter(|_| block.keys.len() < ROWS_MAX) else {
+            let Some(mut keys) = changed.filter(|_| block.rows < ROWS_MAX) else {
                 let freed = state.remove(&[start]);
                 self.cache.bytes.fetch_sub(freed, Ordering::Relaxed);
                 continue;
             };
             kept.used = Instant::now();
+            drop(state);
+            let before = |key: &Bytes| {
+                let key = codec::encoded_bytes(key);
+                keys.partition_point(|changed| *changed < key)
+            };
+            let is_unchanged = |range: &&Range| keys.is_empty() || before(&range.start) == before(&range.end);
+            let ranges = ranges.iter().take(within).take_while(is_unchanged).count();
+            if ranges == 0 {
+                keys.truncate(before(&end));
+                return Piece::Changed { block, keys };
+            }
             return match block.columns(&self.spec) {
-                _ if !keys.is_empty() => Piece::Changed { block, keys },
-                Some(columns) => Piece::Kept { block, columns },
-                None => Piece::Unread { end, rows: block.keys.len() },
+                Some(_) => Piece::Kept { block, ranges },
+                None => Piece::Unread { end, rows: block.rows },
             };
         }
+    }
+
+    /// Where the block begins that a key is in.
+    #[must_use]
+    pub fn block_start(&self, key: &Bytes) -> Option<Bytes> {
+        self.part.state.lock().at(key).map(|(start, _)| start)
+    }
+
+    /// Forgets a block.
+    pub fn forget(&self, block: &Block) {
+        let freed = self.part.state.lock().remove(std::slice::from_ref(&block.range.start));
+        self.cache.bytes.fetch_sub(freed, Ordering::Relaxed);
     }
 
     /// The keys of a range (in PD form) that were written after a command; `None` if these are too many.
@@ -227,16 +272,22 @@ impl Reading {
     }
 
     /// Keeps all columns of the rows of a range, as they are stored and as all see them from a timestamp on.
-    pub fn keep(&self, range: Range, keys: &RowKeys, ts: Timestamp, columns: Vec<ArrayRef>) {
-        let keys = keys.without(common_len(&range));
+    pub fn keep(&self, range: Range, keys: &BinaryArray, ts: Timestamp, columns: Vec<Column>) {
+        let (rows, keys) = (keys.len(), Block::keys_within(&range, keys));
         let (applied, spec) = (self.applied, Arc::clone(&self.spec));
-        self.put(Arc::new(Block { range, keys, ts, applied, spec, columns }));
+        // Not a part of the request that the range came in.
+        let range =
+            Range { start: Bytes::copy_from_slice(&range.start), end: Bytes::copy_from_slice(&range.end) };
+        self.put(Arc::new(Block { range, rows, keys, ts, applied, spec, columns }));
     }
 
     /// Keeps a block, in the place of what is kept of its range.
     pub fn put(&self, mut block: Arc<Block>) {
         if !self.cache.has_room(block.size()) {
-            return;
+            // What is scanned once is not worth writing.
+            let is_repeated = self.ts != self.part.begun.1;
+            let Some(filed) = is_repeated.then(|| block.filed(&self.cache.files)).flatten() else { return };
+            block = Arc::new(filed);
         }
         let mut state = self.part.state.lock();
         if let Some((_, Kept { block: known, .. })) = state.at(&block.range.start) {
@@ -246,7 +297,7 @@ impl Reading {
                 if known.range.end >= block.range.end {
                     return;
                 }
-            } else if known.keys == block.keys && (known.applied == block.applied || !changed()) {
+            } else if known.rows == block.rows && (known.applied == block.applied || !changed()) {
                 block = Arc::new(block.with_columns(known));
             } else if known.applied > block.applied {
                 return;

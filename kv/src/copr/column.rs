@@ -1,0 +1,134 @@
+//! One column of a block: coded where it has few different values, in memory or in a file, with its least and greatest value.
+
+use std::sync::Arc;
+
+use arrow::array::{Array, ArrayRef, ArrowNumericType, AsArray, PrimitiveArray};
+use arrow::compute::{max, min};
+use arrow::datatypes::{DataType, Decimal128Type, Int64Type, UInt64Type};
+use rutile_expr::store_plan::scan::ScanSpec;
+use rutile_expr::{Call, EvalContext, Expr, MysqlType, Value, coded, registry};
+
+use super::files::{Files, Place};
+use super::source::Error;
+
+/// Values of neighbouring rows.
+#[derive(Debug, Clone)]
+pub struct Column {
+    values: Values,
+    /// The least and the greatest one, of numbers and times that are not all NULL.
+    bounds: Option<ArrayRef>,
+    has_nulls: bool,
+}
+
+#[derive(Debug, Clone)]
+enum Values {
+    InMemory(ArrayRef),
+    InFile(Place),
+}
+
+fn bounds_of<T: ArrowNumericType>(array: &ArrayRef) -> Option<ArrayRef> {
+    let values = array.as_primitive::<T>();
+    let bounds = PrimitiveArray::<T>::from_iter_values([min(values)?, max(values)?]);
+    Some(Arc::new(bounds.with_data_type(array.data_type().clone())))
+}
+
+impl Column {
+    /// Of plain values.
+    #[must_use]
+    pub fn new(plain: ArrayRef) -> Column {
+        let has_nulls = plain.null_count() > 0;
+        let array = coded::encode(plain);
+        let distinct = array.as_any_dictionary_opt().map_or(&array, |coded| coded.values());
+        let bounds = match distinct.data_type() {
+            DataType::Int64 => bounds_of::<Int64Type>(distinct),
+            DataType::UInt64 => bounds_of::<UInt64Type>(distinct),
+            DataType::Decimal128(..) => bounds_of::<Decimal128Type>(distinct),
+            _ => None,
+        };
+        Column { bounds, has_nulls, ..Column::as_it_is(array) }
+    }
+
+    /// Of values that stay as they are.
+    #[must_use]
+    pub fn as_it_is(mut array: ArrayRef) -> Column {
+        array.shrink_to_fit();
+        Column { values: Values::InMemory(array), bounds: None, has_nulls: true }
+    }
+
+    /// The values, perhaps coded.
+    pub fn read(&self) -> Result<ArrayRef, Error> {
+        match &self.values {
+            Values::InMemory(array) => Ok(Arc::clone(array)),
+            Values::InFile(place) => place.read().map_err(Error::Unreadable),
+        }
+    }
+
+    /// The same in a file; `None` if there is no room.
+    #[must_use]
+    pub fn filed(&self, files: &Files) -> Option<Column> {
+        let Values::InMemory(array) = &self.values else { return Some(self.clone()) };
+        Some(Column { values: Values::InFile(files.write(array)?), ..self.clone() })
+    }
+
+    #[must_use]
+    pub fn is_filed(&self) -> bool {
+        matches!(self.values, Values::InFile(_))
+    }
+
+    /// Bytes of memory.
+    #[must_use]
+    pub fn size(&self) -> usize {
+        let values = if let Values::InMemory(array) = &self.values { Some(array) } else { None };
+        let arrays = values.into_iter().chain(&self.bounds);
+        size_of::<Column>() + arrays.map(|array| array.get_array_memory_size()).sum::<usize>()
+    }
+}
+
+/// A condition that compares a column with a value, as tests that hold from some value on or up to it.
+pub struct Limits {
+    /// Its place in the scan.
+    pub column: usize,
+    value: Value,
+    tests: Vec<Call>,
+}
+
+impl Limits {
+    /// `None` for other conditions.
+    #[must_use]
+    pub fn of(condition: &Expr, spec: &ScanSpec, ctx: &EvalContext) -> Option<Limits> {
+        let Expr::Call(call) = condition else { return None };
+        let [Expr::Column { index, .. }, value @ (Expr::Literal { .. } | Expr::Param { .. })] =
+            &call.args[..]
+        else {
+            return None;
+        };
+        let ty = &spec.columns.get(*index)?.field_type;
+        // A session's clock may go backwards where that of stored TIMESTAMPs does not.
+        if ty.tp == MysqlType::Timestamp || ty.has_charset() {
+            return None;
+        }
+        let names = match call.func.name {
+            "=" => vec!["<=", ">="],
+            name @ ("<" | "<=" | ">" | ">=") => vec![name],
+            _ => return None,
+        };
+        let test = |name| Some(Call { func: &registry::lookup(name)?.function, ..Call::clone(call) });
+        let tests = names.into_iter().map(test).collect::<Option<_>>()?;
+        Some(Limits { column: *index, value: Value::Scalar(value.eval_scalar(ctx).ok()?), tests })
+    }
+
+    /// Whether all rows of a column pass, or none; `None` where they have to be looked at.
+    #[must_use]
+    pub fn verdict(&self, column: &Column, ctx: &EvalContext) -> Option<bool> {
+        let args = [Value::Array(Arc::clone(column.bounds.as_ref()?)), self.value.clone()];
+        let mut all = !column.has_nulls;
+        for test in &self.tests {
+            let passes = test.apply(ctx, &args, 2).ok()?;
+            match rutile_expr::eval::truth_of(ctx, &passes, &test.field_type, 2).ok()?.true_count() {
+                0 => return Some(false),
+                ends => all &= ends == 2,
+            }
+        }
+        all.then_some(true)
+    }
+}
