@@ -146,11 +146,17 @@ pub struct CoprConfig {
     pub threads: usize,
     /// Decoded columns of what is scanned again and again, at most.
     pub column_cache_size: ByteSize,
+    /// More of them in files of the data directory, at most.
+    pub column_files_size: ByteSize,
 }
 
 impl Default for CoprConfig {
     fn default() -> Self {
-        CoprConfig { threads: 0, column_cache_size: share_of_memory(8) }
+        CoprConfig {
+            threads: 0,
+            column_cache_size: share_of_memory(8),
+            column_files_size: share_of_memory(1),
+        }
     }
 }
 
@@ -223,6 +229,8 @@ pub struct RaftConfig {
     pub store_threads: usize,
     /// Threads that apply committed entries.
     pub apply_threads: usize,
+    /// Leaders go on while another thread waits for their log to be synced.
+    pub log_writer: bool,
     /// Raft's clock.
     pub tick: Span,
     /// Ticks between heartbeats of a leader.
@@ -296,8 +304,9 @@ impl Default for EngineConfig {
     fn default() -> Self {
         EngineConfig {
             block_cache_size: share_of_memory(8).max(ByteSize::mib(256)),
-            write_buffer_size: ByteSize::mib(32),
-            write_buffer_total: ByteSize::mib(128),
+            // What they hold is applied again after a crash: that bounds them on large machines.
+            write_buffer_size: share_of_memory(512).clamp(ByteSize::mib(16), ByteSize::mib(128)),
+            write_buffer_total: share_of_memory(128).clamp(ByteSize::mib(64), ByteSize::mib(512)),
             background_jobs: 3,
             open_files_max: 4096,
             verify_at_start_max: ByteSize::mib(64),
@@ -318,6 +327,7 @@ impl Default for RaftConfig {
         RaftConfig {
             store_threads: threads,
             apply_threads: threads,
+            log_writer: true,
             tick: Span::ms(100),
             heartbeat_ticks: 2,
             election_ticks: 10,

@@ -100,7 +100,10 @@ impl Write for LossyWriter {
             return Ok(buf.len());
         }
         let written = self.inner.write(buf)?;
-        state.unsynced.entry(self.handle.path.clone()).or_default().push((self.offset, written));
+        // Zeros ahead of the end read the same when they are lost.
+        if buf.iter().any(|byte| *byte != 0) {
+            state.unsynced.entry(self.handle.path.clone()).or_default().push((self.offset, written));
+        }
         self.offset += written;
         Ok(written)
     }

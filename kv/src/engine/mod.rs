@@ -4,6 +4,7 @@
 //! memtables is applied again from the raft log, which is only truncated below the flushed applied index.
 
 mod error;
+mod garbage;
 mod image;
 #[cfg(test)]
 pub(crate) mod lossy_fs;
@@ -12,8 +13,10 @@ mod raft_log_verify;
 mod rocks;
 mod snapshot;
 mod sst;
+mod zeroed_fs;
 
 pub use error::{Error, Result};
+pub use garbage::{GarbageFilter, GarbageRule, Record};
 pub use image::Image;
 pub use raft_log::{RaftLog, RaftLogBatch};
 pub use rocks::{Engine, WeakEngine, WriteBatch};

@@ -14,6 +14,7 @@ use raft_engine::{Command, LogBatch, MessageExt, ReadableSize, RecoveryMode};
 use rutile_proto::raft_serverpb::{RaftSnapshotData, RaftTruncatedState, StoreIdent};
 
 use super::raft_log_verify::{self, CleanMarker};
+use super::zeroed_fs::ZeroedFs;
 use super::{Error, Result};
 use crate::config::RaftLogConfig;
 
@@ -29,7 +30,7 @@ use raft_engine::env::DefaultFileSystem as LogFs;
 #[cfg(test)]
 use super::lossy_fs::LossyFs as LogFs;
 
-type Logs = raft_engine::Engine<LogFs>;
+type Logs = raft_engine::Engine<ZeroedFs<LogFs>>;
 
 struct EntryCodec;
 
@@ -76,7 +77,7 @@ impl RaftLog {
             enable_log_recycle: false,
             ..Default::default()
         };
-        match Logs::open_with_file_system(config, Arc::new(fs)) {
+        match Logs::open_with_file_system(config, Arc::new(ZeroedFs(fs))) {
             Ok(engine) => Ok(Self { engine: Arc::new(RwLock::new(Some(engine))), dir: Arc::from(dir) }),
             Err(raft_engine::Error::Other(e)) if e.to_string().contains("lock") => {
                 Err(Error::Locked { dir: dir.to_owned() })

@@ -14,16 +14,18 @@ use rocksdb::{
     Options, Range, ReadOptions, ReadTier, SliceTransform, WriteOptions,
 };
 
+use super::garbage::Garbage;
 use super::{Cf, EngineSnapshot, Error, Result};
 use crate::config::EngineConfig;
 
 /// Length in bytes of the timestamp that ends keys of the write and default families.
-const TS_SIZE_BYTES: usize = 8;
+pub(super) const TS_SIZE_BYTES: usize = 8;
 /// Bits per key of bloom filters: 1 % false positives.
 const BLOOM_BITS_PER_KEY: f64 = 10.0;
 
 pub(super) struct Inner {
     pub(super) db: DB,
+    pub(super) garbage: Garbage,
     dir: PathBuf,
     /// Flushes begun for [`Engine::flush_shared`], and the turn to do one.
     flushes: (AtomicU64, Mutex<()>),
@@ -77,11 +79,13 @@ impl Engine {
     pub fn open(dir: &Path, config: &EngineConfig) -> Result<Self> {
         std::fs::create_dir_all(dir).map_err(|e| Error::io(dir, &e))?;
         let cache = Cache::new_lru_cache(config.block_cache_size.bytes() as usize);
-        let families =
-            Cf::ALL.map(|cf| ColumnFamilyDescriptor::new(cf.name(), cf_options(cf, config, &cache)));
+        let garbage = Garbage::default();
+        let families = Cf::ALL
+            .map(|cf| ColumnFamilyDescriptor::new(cf.name(), cf_options(cf, config, &cache, &garbage)));
         let db = DB::open_cf_descriptors(&db_options(config), dir, families).map_err(|e| name_dir(dir, e))?;
         let inner = Inner {
             db,
+            garbage,
             dir: dir.to_owned(),
             flushes: (AtomicU64::new(0), Mutex::new(())),
             failure: Mutex::new(None),
@@ -317,10 +321,11 @@ pub(super) fn sst_options(cf: Cf) -> Options {
 /// Neighbouring entries of which half must be deletions for a file to be compacted.
 const DELETION_WINDOW: usize = 256;
 
-fn cf_options(cf: Cf, config: &EngineConfig, cache: &Cache) -> Options {
+fn cf_options(cf: Cf, config: &EngineConfig, cache: &Cache, garbage: &Garbage) -> Options {
     let mut options = table_options(cf, Some(cache));
     if cf == Cf::Write {
         options.set_memtable_prefix_bloom_ratio(0.1);
+        options.set_compaction_filter_factory(garbage.clone());
     }
     options.set_write_buffer_size(config.write_buffer_size.bytes() as usize);
     options.set_max_write_buffer_number(4);

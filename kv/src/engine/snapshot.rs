@@ -68,12 +68,14 @@ impl EngineSnapshot {
                 raw,
             )
         };
-        EngineIterator { raw, snapshot: Arc::clone(self) }
+        EngineIterator { pair: None, raw, snapshot: Arc::clone(self) }
     }
 }
 
 /// A cursor over one column family of an [`EngineSnapshot`]; starts nowhere: seek first.
 pub struct EngineIterator {
+    /// What `raw` is on, until it moves: each question to it is several calls into RocksDB.
+    pair: Option<(&'static [u8], &'static [u8])>,
     // Fields drop in order: the iterator goes before the snapshot it reads.
     raw: DBRawIteratorWithThreadMode<'static, DB>,
     snapshot: Arc<EngineSnapshot>,
@@ -119,23 +121,27 @@ impl EngineIterator {
     /// Whether the cursor is on a key.
     #[must_use]
     pub fn valid(&self) -> bool {
-        self.raw.valid()
+        self.pair.is_some()
     }
 
     /// The key; empty when not valid.
     #[must_use]
     pub fn key(&self) -> &[u8] {
-        self.raw.key().unwrap_or_default()
+        self.pair.unwrap_or_default().0
     }
 
     /// The value; empty when not valid.
     #[must_use]
     pub fn value(&self) -> &[u8] {
-        self.raw.value().unwrap_or_default()
+        self.pair.unwrap_or_default().1
     }
 
-    fn settle(&self) -> Result<bool> {
-        if self.raw.valid() {
+    fn settle(&mut self) -> Result<bool> {
+        // SAFETY: the slices are RocksDB's and hold until `raw` moves. Whatever moves it borrows `self` mutably and comes here before
+        // they are looked at again; they are lent for no longer than `self` is.
+        let lasting = |bytes: &[u8]| unsafe { &*std::ptr::from_ref(bytes) };
+        self.pair = self.raw.item().map(|(key, value)| (lasting(key), lasting(value)));
+        if self.pair.is_some() {
             return Ok(true);
         }
         match self.raw.status() {

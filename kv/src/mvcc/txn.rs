@@ -170,4 +170,9 @@ impl MvccTxn {
     pub fn delete_write(&mut self, key: &Key, commit_ts: Timestamp) {
         self.delete(Cf::Write, key.at(commit_ts));
     }
+
+    /// Removes a record, and whatever older ones of its key a replica has.
+    pub fn delete_writes_from(&mut self, key: &Key, commit_ts: Timestamp) {
+        self.parts.modifies.push(Modify::DeleteVersions(key.at(commit_ts).into()));
+    }
 }

@@ -26,6 +26,8 @@ pub enum Modify {
     Delete(Cf, Bytes),
     /// Removes the keys of `[start, end)`; the range must lie in the region, an empty end is the region's end.
     DeleteRange(Cf, Bytes, Bytes),
+    /// Removes a record of the write family with all older ones of its key, of which each replica may have other ones left.
+    DeleteVersions(Bytes),
 }
 
 /// Changes to one region that become visible together.
@@ -50,7 +52,7 @@ impl WriteData {
     pub fn size_bytes(&self) -> usize {
         let size = |m: &Modify| match m {
             Modify::Put(_, key, value) => key.len() + value.len(),
-            Modify::Delete(_, key) => key.len(),
+            Modify::Delete(_, key) | Modify::DeleteVersions(key) => key.len(),
             Modify::DeleteRange(_, start, end) => start.len() + end.len(),
         };
         self.modifies.iter().map(size).sum()

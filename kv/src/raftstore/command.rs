@@ -6,6 +6,7 @@
 
 use bytes::Bytes;
 use prost::Message as _;
+use rutile_proto::ids::Timestamp;
 use rutile_proto::raft_serverpb::IngestCommand;
 
 use super::api::{Modify, WriteData};
@@ -19,14 +20,17 @@ pub(crate) const KIND_PREPARE_MERGE: u8 = 3;
 /// First byte of a [`CommitMergeCommand`].
 pub(crate) const KIND_COMMIT_MERGE: u8 = 4;
 const KIND_ROLLBACK_MERGE: u8 = 5;
-/// The only byte of an entry at which every peer computes a checksum of its data.
+/// First byte of an entry at which every peer computes a checksum of its data.
 pub(crate) const KIND_COMPUTE_HASH: u8 = 6;
 const KIND_VERIFY_HASH: u8 = 7;
 /// First byte of an [`IngestCommand`].
 pub(crate) const KIND_INGEST: u8 = 8;
+/// First byte of a write whose effect depends on what the engine has.
+pub(crate) const KIND_COLLECT: u8 = 9;
 const OP_PUT: u8 = 1;
 const OP_DELETE: u8 = 2;
 const OP_DELETE_RANGE: u8 = 3;
+const OP_DELETE_VERSIONS: u8 = 4;
 
 /// A decoded entry; slices point into its data.
 #[derive(Debug, PartialEq)]
@@ -43,8 +47,8 @@ pub(crate) enum Command<'a> {
     CommitMerge { version: u64, commit: CommitMergeCommand },
     /// The region is not merged after all.
     RollbackMerge { version: u64 },
-    /// Every peer computes a checksum of its data here.
-    ComputeHash,
+    /// Every peer computes a checksum of its data here, without what compactions may drop for this safe point.
+    ComputeHash { safe_point: Timestamp },
     /// The checksum that the leader's data had at an index.
     VerifyHash { index: u64, hash: u64 },
     /// Every peer takes in table files that its store has.
@@ -57,6 +61,7 @@ pub(crate) enum Change<'a> {
     Put(Cf, &'a [u8], &'a [u8]),
     Delete(Cf, &'a [u8]),
     DeleteRange(Cf, &'a [u8], &'a [u8]),
+    DeleteVersions(&'a [u8]),
 }
 
 /// Cuts a region; the original keeps its id and the last piece.
@@ -182,6 +187,11 @@ pub(crate) fn encode_write(version: u64, data: &WriteData) -> Vec<u8> {
                 out.push(OP_DELETE << 4 | *cf as u8);
                 put_bytes(&mut out, key);
             }
+            Modify::DeleteVersions(key) => {
+                out[0] = KIND_COLLECT;
+                out.push(OP_DELETE_VERSIONS << 4 | Cf::Write as u8);
+                put_bytes(&mut out, key);
+            }
             Modify::DeleteRange(cf, start, end) => {
                 out.push(OP_DELETE_RANGE << 4 | *cf as u8);
                 put_bytes(&mut out, start);
@@ -223,8 +233,10 @@ pub(crate) fn encode_ingest(version: u64, ingest: &IngestCommand) -> Vec<u8> {
 }
 
 /// The entry at which every peer computes a checksum of its data.
-pub(crate) fn encode_compute_hash() -> Vec<u8> {
-    vec![KIND_COMPUTE_HASH, 0]
+pub(crate) fn encode_compute_hash(safe_point: Timestamp) -> Vec<u8> {
+    let mut out = vec![KIND_COMPUTE_HASH];
+    put_varint(&mut out, safe_point.0);
+    out
 }
 
 /// The entry with the checksum that the leader's data had at an index.
@@ -247,7 +259,7 @@ pub(crate) fn decode(data: &[u8]) -> Result<Command<'_>, Malformed> {
     let Some((kind, mut rest)) = data.split_first() else { return Ok(Command::Noop) };
     let version = take_varint(&mut rest)?;
     match *kind {
-        KIND_WRITE => Ok(Command::Write { version, changes: Changes { rest } }),
+        KIND_WRITE | KIND_COLLECT => Ok(Command::Write { version, changes: Changes { rest } }),
         KIND_SPLIT => {
             let split = SplitCommand::decode(rest).map_err(|_| Malformed)?;
             Ok(Command::Split { version, split })
@@ -261,7 +273,7 @@ pub(crate) fn decode(data: &[u8]) -> Result<Command<'_>, Malformed> {
             Ok(Command::CommitMerge { version, commit })
         }
         KIND_ROLLBACK_MERGE => Ok(Command::RollbackMerge { version }),
-        KIND_COMPUTE_HASH => Ok(Command::ComputeHash),
+        KIND_COMPUTE_HASH => Ok(Command::ComputeHash { safe_point: Timestamp(version) }),
         KIND_VERIFY_HASH => Ok(Command::VerifyHash { index: version, hash: take_varint(&mut rest)? }),
         KIND_INGEST => {
             let ingest = IngestCommand::decode(rest).map_err(|_| Malformed)?;
@@ -298,6 +310,7 @@ impl<'a> Changes<'a> {
         match tag >> 4 {
             OP_PUT => Ok(Change::Put(cf, key, take_bytes(&mut self.rest)?)),
             OP_DELETE => Ok(Change::Delete(cf, key)),
+            OP_DELETE_VERSIONS => Ok(Change::DeleteVersions(key)),
             OP_DELETE_RANGE => Ok(Change::DeleteRange(cf, key, take_bytes(&mut self.rest)?)),
             _ => Err(Malformed),
         }
@@ -316,6 +329,7 @@ mod tests {
         prop_oneof![
             (cf(), bytes(), bytes()).prop_map(|(cf, k, v)| Modify::Put(cf, k, v)),
             (cf(), bytes()).prop_map(|(cf, k)| Modify::Delete(cf, k)),
+            bytes().prop_map(Modify::DeleteVersions),
             (cf(), bytes(), bytes()).prop_map(|(cf, k, v)| Modify::DeleteRange(cf, k, v)),
         ]
     }
@@ -332,6 +346,7 @@ mod tests {
                 .map(|c| match c.unwrap() {
                     Change::Put(cf, k, v) => Modify::Put(cf, copy(k), copy(v)),
                     Change::Delete(cf, k) => Modify::Delete(cf, copy(k)),
+                    Change::DeleteVersions(k) => Modify::DeleteVersions(copy(k)),
                     Change::DeleteRange(cf, s, e) => Modify::DeleteRange(cf, copy(s), copy(e)),
                 })
                 .collect();

@@ -9,7 +9,7 @@ use rutile_proto::{errorpb, metapb};
 
 use super::api::RegionResult;
 use super::command::CommitMergeCommand;
-use crate::engine::EngineSnapshot;
+use crate::engine::{EngineSnapshot, GarbageRule};
 
 /// Gets all resulting regions in key order.
 pub(crate) type AdminCallback = Box<dyn FnOnce(RegionResult<Vec<metapb::Region>>) + Send>;
@@ -20,6 +20,8 @@ pub(crate) type ReadCallback = Box<dyn FnOnce(Result<(), errorpb::Error>) + Send
 
 /// To a store thread.
 pub(crate) enum StoreMsg {
+    /// The log writer has something to tell.
+    Written,
     /// Propose an entry. `term`: of the leadership under which the request was checked.
     Propose {
         region_id: u64,
@@ -205,6 +207,8 @@ pub(crate) struct HashTask {
     pub(crate) region: Arc<metapb::Region>,
     pub(crate) index: u64,
     pub(crate) snapshot: Arc<EngineSnapshot>,
+    /// What does not count: replicas drop it at different times.
+    pub(crate) garbage: GarbageRule,
 }
 
 /// A peer that is gone.

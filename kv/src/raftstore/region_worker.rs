@@ -13,7 +13,7 @@ use super::keys;
 use super::messages::{ClearTask, HashTask, RegionTask, SnapshotTask, StoreMsg};
 use super::registry::data_range;
 use super::snapshot::SnapshotFiles;
-use crate::engine::{Cf, Engine, Error, IterOptions, Result};
+use crate::engine::{Cf, Engine, Error, GarbageFilter, IterOptions, Result};
 
 /// The thread.
 pub(crate) struct RegionWorker {
@@ -60,6 +60,8 @@ impl RegionWorker {
             RegionTask::Hash(task) => {
                 let (region_id, index) = (task.region.id, task.index);
                 let (hash, result) = match hash(&task) {
+                    // Compactions may have dropped what counts: this time nothing is compared.
+                    Ok(_) if self.engine.garbage_rule().safe_point > task.garbage.safe_point => return true,
                     Ok(hash) => (hash, Ok(())),
                     Err(error) => (0, Err(error)),
                 };
@@ -107,6 +109,7 @@ pub(crate) fn apply_snapshot(engine: &Engine, task: &SnapshotTask) -> Result<()>
 pub(super) fn hash(task: &HashTask) -> Result<u64> {
     let (start, end) = data_range(&task.region);
     let mut digest = crc64fast::Digest::new();
+    let mut garbage = GarbageFilter::new(task.garbage);
     digest.write(&task.region.encode_to_vec());
     for cf in Cf::DATA {
         let options = IterOptions {
@@ -118,7 +121,8 @@ pub(super) fn hash(task: &HashTask) -> Result<u64> {
         let mut iter = task.snapshot.iter(cf, options);
         let mut valid = iter.seek_to_first()?;
         while valid {
-            for bytes in [iter.key(), iter.value()] {
+            let counts = cf != Cf::Write || !garbage.drops(iter.key(), iter.value());
+            for bytes in [iter.key(), iter.value()].into_iter().filter(|_| counts) {
                 digest.write(&(bytes.len() as u64).to_le_bytes());
                 digest.write(bytes);
             }

@@ -257,6 +257,12 @@ impl RaftStore {
         worker::log_gc::truncate_all(&self.ctx, 0, true);
     }
 
+    /// Records that were written to a region since its peer began here.
+    #[must_use]
+    pub fn written_keys(&self, region_id: u64) -> u64 {
+        self.ctx.registry.get(region_id).map_or(0, |handle| handle.flow.written.total().1)
+    }
+
     /// Bytes of all raft log files.
     #[must_use]
     pub fn raft_log_size_bytes(&self) -> u64 {
@@ -335,7 +341,8 @@ fn appliers_of(
 /// Starts the store threads; returns after their first round.
 async fn start_loops(engine: &Engine, loops: Vec<StoreLoop>) -> Result<Vec<JoinHandle<()>>> {
     let (mut threads, mut started) = (Vec::new(), Vec::new());
-    for (i, store_loop) in loops.into_iter().enumerate() {
+    for (i, mut store_loop) in loops.into_iter().enumerate() {
+        threads.push(spawn(engine, format!("log-{i}"), store_loop.log_writer())?);
         let (tx, rx) = oneshot::channel();
         started.push(rx);
         threads.push(spawn(engine, format!("store-{i}"), move || {
@@ -382,16 +389,19 @@ fn region_snapshot(
 fn check_bounds(region: &metapb::Region, modify: &Modify) -> RegionResult<()> {
     let (start, end) = (&region.start_key[..], &region.end_key[..]);
     let inside = match modify {
-        Modify::Put(_, k, _) | Modify::Delete(_, k) => key::in_range(k, start, end),
+        Modify::Put(_, k, _) | Modify::Delete(_, k) | Modify::DeleteVersions(k) => {
+            key::in_range(k, start, end)
+        }
         Modify::DeleteRange(_, from, to) => {
             key::in_range(from, start, end) && (to.is_empty() || end.is_empty() || to <= end)
         }
     };
     match modify {
         _ if inside => Ok(()),
-        Modify::Put(_, k, _) | Modify::Delete(_, k) | Modify::DeleteRange(_, k, _) => {
-            Err(region_error::key_not_in_region(k.clone(), region))
-        }
+        Modify::Put(_, k, _)
+        | Modify::Delete(_, k)
+        | Modify::DeleteVersions(k)
+        | Modify::DeleteRange(_, k, _) => Err(region_error::key_not_in_region(k.clone(), region)),
     }
 }
 

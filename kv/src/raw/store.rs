@@ -158,7 +158,7 @@ impl RawStore {
         }
         let keys = modifies.iter().filter_map(|m| match m {
             Modify::Put(_, key, _) | Modify::Delete(_, key) => Some(&key[..]),
-            Modify::DeleteRange(..) => None,
+            Modify::DeleteRange(..) | Modify::DeleteVersions(_) => None,
         });
         let latches = self.latches.acquire(keys).await;
         self.write_latched(ctx.clone(), modifies, latches).await

@@ -33,11 +33,13 @@ use super::status;
 use super::store_client::StoreClient;
 use crate::config::{Config, ConfigError};
 use crate::copr;
+use crate::copr::cache::ColumnCache;
+use crate::copr::files::Files;
 use crate::engine::{self, Engine, RaftLog};
 use crate::import::Importer;
 use crate::pd_client::{self, PdClient};
 use crate::raftstore::{RaftKv, RaftStore, StoreOptions, bootstrap};
-use crate::txn::gc::GcWorker;
+use crate::txn::gc::{GcWorker, garbage_rule};
 
 /// How long open requests may take to end when the store stops.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -145,6 +147,9 @@ impl Node {
         };
         // Before the threads start: their heartbeats are refused for a store that nobody knows.
         pd.put_store(meta).await?;
+        // Before a checksum is computed: compactions of an earlier run may have dropped so much.
+        let safe_point = pd.gc_safe_point().await?;
+        engine.set_garbage_rule(garbage_rule(safe_point));
         let raft = RaftStore::start(options).await?;
         if config.raft.split_at_bootstrap {
             bootstrap::split_keyspace(&raft).await;
@@ -153,15 +158,13 @@ impl Node {
         let service = Service::new(Arc::clone(&raft) as Arc<dyn RaftKv>, Arc::clone(&pd), ident.cluster_id);
         let scheduler = service.scheduler().clone();
         scheduler.versions().set_bytes_max(config.version_cache_size.bytes() as usize);
-        let endpoint = copr::Endpoint::start(
-            scheduler.clone(),
-            config.copr.threads(),
-            config.copr.column_cache_size.bytes() as usize,
-        )
-        .map_err(|e| engine::Error::io(&config.data_dir, &e))?;
+        let files = Files::new(config.data_dir.clone(), config.copr.column_files_size.bytes());
+        let columns = ColumnCache::new(config.copr.column_cache_size.bytes() as usize, files);
+        let endpoint = copr::Endpoint::start(scheduler.clone(), config.copr.threads(), columns)
+            .map_err(|e| engine::Error::io(&config.data_dir, &e))?;
         let service =
             service.with_coprocessor(Arc::new(endpoint)).with_importer(Importer::new(Arc::clone(&raft)));
-        scheduler.raise_safe_point(pd.gc_safe_point().await?);
+        scheduler.raise_safe_point(safe_point);
         let stop = watch::channel(false).0;
         scheduler.connect(Arc::new(StoreClient::new(Arc::clone(&pd))));
         let (deadlocks, mut tasks) = deadlock::start(
@@ -174,7 +177,8 @@ impl Node {
             let interval = config.resolved_ts.advance_interval.0;
             tasks.push(tokio::spawn(scheduler.clone().advance_resolved_ts(interval, stop.subscribe())));
         }
-        let garbage = GcWorker::new(scheduler, pd, config.gc.poll_interval.0).run(stop.subscribe());
+        let garbage =
+            GcWorker::new(scheduler, Arc::clone(&raft), pd, config.gc.poll_interval.0).run(stop.subscribe());
         tasks.push(tokio::spawn(garbage));
         let ports = Mutex::new(Ports { tasks, stop });
         let (cluster_id, health) = (ident.cluster_id, HealthService::default());

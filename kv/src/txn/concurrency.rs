@@ -19,6 +19,8 @@ use crate::mvcc::key::Key;
 use crate::mvcc::lock::Lock;
 
 const SHARD_COUNT: usize = 64;
+/// For so many locks an empty shard keeps room.
+const SHARD_ROOM: usize = 14;
 
 struct Entry {
     key: Key,
@@ -176,7 +178,13 @@ impl InFlightLocks {
     pub fn clear(&mut self) {
         for key in self.keys.drain(..) {
             let shard = self.manager.shard(&key);
-            shard.locks.lock().remove(&key);
+            let mut locks = shard.locks.lock();
+            locks.remove(&key);
+            // Each read of a range walks through all the room that a large transaction has left.
+            if locks.is_empty() {
+                locks.shrink_to(SHARD_ROOM);
+            }
+            drop(locks);
             self.manager.0.lock_count.fetch_sub(1, Ordering::SeqCst);
             shard.released.notify_waiters();
         }

@@ -25,7 +25,7 @@ use crate::raftstore::{
 
 /// One region without replication.
 pub struct TestKv {
-    engine: Engine,
+    pub engine: Engine,
     region: Mutex<Arc<metapb::Region>>,
     term: AtomicU64,
     writes: AtomicU64,
@@ -133,17 +133,23 @@ impl TestKv {
                 Modify::Put(cf, key, _) => noting.put(*cf, key),
                 Modify::Delete(cf, key) => noting.delete(*cf, key),
                 Modify::DeleteRange(_, start, end) => noting.note_range(start, end),
+                Modify::DeleteVersions(_) => {}
             }
             if let Some(records) = &records {
                 match &modify {
                     Modify::Put(cf, key, value) => records.on_change(*cf, key, Some(value)),
                     Modify::Delete(cf, key) => records.on_change(*cf, key, None),
                     Modify::DeleteRange(..) => records.on_lost(),
+                    Modify::DeleteVersions(key) => records.on_change(Cf::Write, key, None),
                 }
             }
             match modify {
                 Modify::Put(cf, key, value) => batch.put(cf, &data_key(&key), &value),
                 Modify::Delete(cf, key) => batch.delete(cf, &data_key(&key)),
+                Modify::DeleteVersions(key) => {
+                    let versions = self.engine.versions_from(&data_key(&key)).unwrap();
+                    versions.iter().for_each(|version| batch.delete(Cf::Write, version));
+                }
                 Modify::DeleteRange(cf, start, end) => {
                     batch.delete_range(cf, &data_key(&start), &data_end_key(&end));
                 }

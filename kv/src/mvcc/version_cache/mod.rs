@@ -28,7 +28,7 @@ use smallvec::SmallVec;
 use self::piece::Piece;
 use super::Result;
 use super::key::split_ts;
-use super::pair::Arena;
+use super::pair::PairKey;
 use super::point_getter::Version;
 use super::write::{Write, WriteRef, WriteType};
 use crate::engine::Cf;
@@ -505,8 +505,12 @@ fn change_of(cf: Cf, key: &[u8], value: Option<&[u8]>) -> Option<(CacheKey, Chan
             let write = WriteRef::parse(record).ok()?;
             let known = match (write.write_type, write.short_value) {
                 (WriteType::Put, Some(value)) => {
-                    let mut arena = Arena::default();
-                    Known::Value { raw: arena.raw_key(key).ok()?, value: arena.value(value) }
+                    // As long as it is, not a piece with room for more: it stays.
+                    let mut pair = Vec::with_capacity(key.len() + value.len());
+                    PairKey::Encoded(key).raw_into(&mut pair).ok()?;
+                    pair.extend_from_slice(value);
+                    let mut raw = Bytes::from(pair);
+                    Known::Value { value: raw.split_off(raw.len() - value.len()), raw }
                 }
                 (WriteType::Put, None) => Known::Nothing,
                 (WriteType::Delete, _) => Known::Absent,

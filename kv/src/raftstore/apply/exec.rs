@@ -30,7 +30,10 @@ impl Applier {
         let command = command::decode(&entry.data);
         if !matches!(
             command,
-            Ok(Command::Write { .. } | Command::Noop | Command::ComputeHash | Command::VerifyHash { .. })
+            Ok(Command::Write { .. }
+                | Command::Noop
+                | Command::ComputeHash { .. }
+                | Command::VerifyHash { .. })
         ) {
             delegate.handle.changed.note_all(entry.index);
             delegate.records.lose(&delegate.handle);
@@ -68,7 +71,7 @@ impl Applier {
                 }
             }
             // The batch is written first: see `Applier::hash`.
-            Ok(Command::ComputeHash) => {}
+            Ok(Command::ComputeHash { .. }) => {}
             Ok(Command::VerifyHash { index, hash }) => {
                 delegate.results.push(ExecResult::VerifyHash { index, hash });
             }
@@ -121,6 +124,15 @@ impl Applier {
                     delegate.bytes += key.len() as u64;
                     self.with_data_key(key);
                     self.batch.delete(cf, &self.key_buffer);
+                }
+                Change::DeleteVersions(key) => {
+                    // An engine that fails has told the node.
+                    let versions = self.engine.versions_from(&key::data_key(key));
+                    self.failed |= versions.is_err();
+                    for version in versions.unwrap_or_default() {
+                        delegate.records.note(&delegate.handle, Cf::Write, &version[1..], None);
+                        self.batch.delete(Cf::Write, &version);
+                    }
                 }
                 Change::DeleteRange(cf, start, end) => {
                     noting.note_range(start, end);

@@ -21,6 +21,7 @@ use ahash::AHashMap;
 use crossbeam_channel::{Receiver, Sender};
 use prost::Message as _;
 use raft::eraftpb::Entry;
+use rutile_proto::ids::Timestamp;
 use rutile_proto::metapb;
 use rutile_proto::raft_serverpb::RaftApplyState;
 
@@ -34,7 +35,7 @@ use super::messages::{
 };
 use super::registry::RegionHandle;
 use super::{command, keys, region_error};
-use crate::engine::{Cf, Engine, WriteBatch};
+use crate::engine::{Cf, Engine, GarbageRule, WriteBatch};
 use crate::metrics;
 
 /// A batch is written when it is this large, even if more is waiting.
@@ -295,10 +296,12 @@ impl Applier {
                 self.dirty.push(region_id);
             }
             delegate = ready;
-            if entry.data.first() == Some(&command::KIND_COMPUTE_HASH) {
+            if entry.data.first() == Some(&command::KIND_COMPUTE_HASH)
+                && let Ok(command::Command::ComputeHash { safe_point }) = command::decode(&entry.data)
+            {
                 let Some(written) = self.write_effects(delegate) else { return };
                 delegate = written;
-                self.hash(&delegate);
+                self.hash(&delegate, safe_point);
             }
         }
         assert!(callbacks.next().is_none(), "a callback without its entry in region {region_id}");
@@ -310,6 +313,7 @@ impl Applier {
         match entry.data.first() {
             Some(&command::KIND_COMMIT_MERGE) => self.is_source_ready(delegate, entry),
             Some(&command::KIND_INGEST) => self.has_files(delegate, entry),
+            Some(&command::KIND_COLLECT) => Some((self.write_effects(delegate)?, true)),
             _ => Some((delegate, true)),
         }
     }
@@ -326,9 +330,15 @@ impl Applier {
     }
 
     /// Has a checksum computed of what a region holds now.
-    fn hash(&self, delegate: &Delegate) {
+    fn hash(&self, delegate: &Delegate, safe_point: Timestamp) {
         let snapshot = Arc::new(self.engine.snapshot());
-        let task = HashTask { region: Arc::clone(&delegate.region), index: delegate.applied_index, snapshot };
+        let garbage = GarbageRule { safe_point, ..self.engine.garbage_rule() };
+        let task = HashTask {
+            region: Arc::clone(&delegate.region),
+            index: delegate.applied_index,
+            snapshot,
+            garbage,
+        };
         let _ = self.region_tasks.send(RegionTask::Hash(task));
     }
 

@@ -1,6 +1,8 @@
 //! Peers compare their data: at one entry all compute a checksum, a later entry brings the leader's. A difference is reported, never
 //! repaired: nobody knows which of them is right.
 
+use rutile_proto::ids::Timestamp;
+
 use super::Peer;
 use crate::metrics;
 use crate::raftstore::command;
@@ -20,11 +22,11 @@ impl Checksums {
 }
 
 impl Peer {
-    /// Lets all peers compute a checksum.
-    pub(crate) fn check_consistency(&mut self) {
+    /// Lets all peers compute a checksum of what is no garbage at a safe point.
+    pub(crate) fn check_consistency(&mut self, safe_point: Timestamp) {
         if self.is_leader && !self.is_merging() {
             self.wake();
-            let _ = self.raft.propose(Vec::new(), command::encode_compute_hash());
+            let _ = self.raft.propose(Vec::new(), command::encode_compute_hash(safe_point));
         }
     }
 

@@ -92,6 +92,18 @@ impl Peer {
         }
     }
 
+    /// Whether a message is about nothing but the log, in this peer's term and epoch.
+    pub(crate) fn is_plain(&self, outer: &RaftMessage, message: &Message) -> bool {
+        use MessageType::{MsgAppend, MsgAppendResponse, MsgHeartbeat, MsgHeartbeatResponse};
+        matches!(message.get_msg_type(), MsgAppend | MsgAppendResponse | MsgHeartbeat | MsgHeartbeatResponse)
+            && message.term == self.raft.raft.term
+            && (self.is_leader || message.from == self.raft.raft.leader_id)
+            && outer.to_peer.is_some_and(|to| to.id == self.peer.id)
+            && outer.region_epoch == self.region.region_epoch
+            && !outer.is_tombstone
+            && outer.extra_msg.is_none()
+    }
+
     fn remember(&mut self, ctx: &StoreContext, from: &metapb::Peer) {
         if self.is_leader {
             match self.heard.iter_mut().find(|(id, _)| *id == from.id) {

@@ -32,7 +32,7 @@ use crate::engine::{Error, Result};
 use crate::metrics;
 
 pub(crate) use self::message::{is_initial, wrap};
-pub(crate) use self::ready::PendingReady;
+pub(crate) use self::ready::{PendingReady, Unwritten};
 pub(crate) use self::rest::Resting;
 
 /// Entries in one message to a follower; more only if the first one is larger.

@@ -1,4 +1,5 @@
-//! Raft's work of one round: persist, send, apply, in that order; a leader sends while it persists.
+//! Raft's work of one round: persist, send, apply, in that order; a leader sends while it persists, and what an earlier round
+//! has persisted is applied without waiting for this one.
 
 use raft::Ready;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
@@ -15,6 +16,23 @@ pub(crate) struct PendingReady {
     pub(crate) region_id: u64,
     ready: Ready,
     snapshot: Option<SnapshotTask>,
+    /// It leads, and followers are to answer to its new entries.
+    pub(crate) replicates: bool,
+}
+
+impl PendingReady {
+    /// Whether the peer can go on before it is written.
+    pub(crate) fn is_plain(&self) -> bool {
+        self.snapshot.is_none()
+    }
+}
+
+/// A round of a peer that has gone on, until it is on disk.
+pub(crate) struct Unwritten {
+    pub(crate) region_id: u64,
+    number: u64,
+    /// They promise that it is.
+    messages: Vec<Message>,
 }
 
 impl Peer {
@@ -45,7 +63,12 @@ impl Peer {
             }
         }
         let snapshot = self.persist_snapshot(ctx, batch, &ready)?;
+        if snapshot.is_none() {
+            // Raft gives only those that are in this store's log on disk.
+            self.hand_to_apply(ctx, ready.take_committed_entries());
+        }
         let entries = ready.take_entries();
+        let replicates = self.is_leader && !entries.is_empty() && !self.is_only_voter();
         batch.append(self.region.id, &entries)?;
         self.raft.mut_store().append(entries);
         if let Some(state) = ready.hs() {
@@ -54,7 +77,26 @@ impl Peer {
             self.raft.mut_store().set_hard_state(state);
         }
         let sync = ready.must_sync();
-        Ok(Some((PendingReady { region_id: self.region.id, ready, snapshot }, sync)))
+        Ok(Some((PendingReady { region_id: self.region.id, ready, snapshot, replicates }, sync)))
+    }
+
+    /// Goes on while the round is being written.
+    pub(crate) fn go_on(&mut self, ctx: &StoreContext, pending: PendingReady) -> Unwritten {
+        assert!(pending.is_plain(), "region {} takes a snapshot while its log is written", self.region.id);
+        let mut ready = pending.ready;
+        let (number, messages, read_states) =
+            (ready.number(), ready.take_persisted_messages(), ready.take_read_states());
+        self.raft.advance_append_async(ready);
+        if !read_states.is_empty() {
+            self.on_read_states(ctx, read_states);
+        }
+        Unwritten { region_id: self.region.id, number, messages }
+    }
+
+    /// That round is on disk.
+    pub(crate) fn on_written(&mut self, ctx: &StoreContext, written: Unwritten) {
+        self.raft.on_persist_ready(written.number);
+        self.send(ctx, written.messages);
     }
 
     /// After the round's write: what was waiting for the disk is sent, what is committed goes to the apply thread.

@@ -184,7 +184,8 @@ impl World {
             let hash = |store_id: u64| {
                 let live = self.nodes[self.index_of(store_id)].live.as_ref().expect("runs");
                 let snapshot = Arc::new(live.engine.snapshot());
-                let task = HashTask { region: Arc::clone(region), index: 0, snapshot };
+                let task =
+                    HashTask { region: Arc::clone(region), index: 0, snapshot, garbage: Default::default() };
                 region_worker::hash(&task).expect("the engine can be read")
             };
             let hashes: Vec<(u64, u64)> =

@@ -35,8 +35,19 @@ impl PendingVotes {
     }
 }
 
+/// Raft's part of a message; `None` if it is broken.
+pub(super) fn decode(message: &RaftMessage) -> Option<Message> {
+    let is_whole = message.checksum == 0 || message.checksum == crc32fast::hash(&message.message);
+    protobuf::Message::parse_from_carllerche_bytes(&message.message).ok().filter(|_| is_whole)
+}
+
 impl StoreLoop {
     pub(super) fn step(&mut self, message: &RaftMessage) {
+        self.step_decoded(message, decode(message));
+    }
+
+    /// The same with what [`decode`] has made of it.
+    pub(super) fn step_decoded(&mut self, message: &RaftMessage, raft: Option<Message>) {
         metrics::RAFT_MESSAGES_RECEIVED.inc();
         let (Some(from), Some(to)) = (message.from_peer, message.to_peer) else { return };
         if to.store_id != self.ctx.store_id || self.clearing.contains(&message.region_id) {
@@ -46,19 +57,9 @@ impl StoreLoop {
             self.on_gone(message, &to);
             return;
         }
-        let parsed: protobuf::ProtobufResult<Message> =
-            protobuf::Message::parse_from_carllerche_bytes(&message.message);
-        let is_whole = message.checksum == 0 || message.checksum == crc32fast::hash(&message.message);
-        let raft = match parsed {
-            Ok(raft) if is_whole => raft,
-            _ => {
-                tracing::warn!(
-                    region_id = message.region_id,
-                    store_id = from.store_id,
-                    "broken raft message"
-                );
-                return;
-            }
+        let Some(raft) = raft else {
+            tracing::warn!(region_id = message.region_id, store_id = from.store_id, "broken raft message");
+            return;
         };
         if !self.find_or_make(message, &raft, &from, &to) {
             return;

@@ -2,9 +2,11 @@
 //!
 //! A round takes all messages that have come, lets every touched peer put its entries into one batch, writes that batch with one sync,
 //! and finishes the peers. While the disk syncs, the next round's proposals queue up: many clients share one sync.
+//! Where followers answer meanwhile, the [`log_writer`] waits for the disk instead.
 
 mod incoming;
 mod lifecycle;
+mod log_writer;
 mod merge;
 mod merged;
 mod peers;
@@ -18,14 +20,14 @@ use ahash::AHashSet;
 use crossbeam_channel::{Receiver, RecvTimeoutError};
 
 use self::incoming::PendingVotes;
+use self::log_writer::LogWriter;
 use self::peers::Peers;
-use super::apply::ApplyMsg;
+use super::apply::{ApplyMsg, Callback};
 use super::context::StoreContext;
 use super::messages::{ExecResult, StoreMsg};
 use super::peer::{Peer, PendingReady};
 use super::region_error;
 use crate::engine::{RaftLogBatch, Result};
-use crate::metrics;
 
 /// Messages taken per round, at most.
 const MESSAGES_MAX: usize = 4096;
@@ -44,6 +46,9 @@ pub(crate) struct StoreLoop {
     pending: Vec<u64>,
     batch: RaftLogBatch,
     sync: bool,
+    writer: LogWriter,
+    /// Nothing but replication has happened since the last round.
+    is_plain: bool,
     /// Of the store's clock.
     next_tick: Duration,
     /// Called after the next round, when new peers have published that they lead.
@@ -68,6 +73,8 @@ impl StoreLoop {
             pending: Vec::new(),
             batch,
             sync: false,
+            writer: LogWriter::default(),
+            is_plain: false,
             after_round: Vec::new(),
             clearing: AHashSet::new(),
             votes: PendingVotes::default(),
@@ -134,6 +141,9 @@ impl StoreLoop {
             }
         }
         if self.ctx.clock.now() >= self.next_tick {
+            if !self.end_plain() {
+                return false;
+            }
             self.tick();
         }
         true
@@ -185,16 +195,22 @@ impl StoreLoop {
         }
     }
 
-    /// One write for all peers that have something to persist. It may take long: see `worker/pulse.rs`.
+    /// One write for all peers that have something to persist.
     pub(crate) fn round(&mut self) -> Result<()> {
+        self.watched(Self::work)
+    }
+
+    /// Does what may take long: see `worker/pulse.rs`.
+    fn watched(&mut self, work: fn(&mut Self) -> Result<()>) -> Result<()> {
         let begun = self.ctx.clock.now().as_nanos() as u64;
         self.ctx.rounds[self.index].store(begun.max(1), Ordering::Relaxed);
-        let result = self.work();
+        let result = work(self);
         self.ctx.rounds[self.index].store(0, Ordering::Relaxed);
         result
     }
 
     fn work(&mut self) -> Result<()> {
+        let is_plain = std::mem::replace(&mut self.is_plain, true);
         let touched = std::mem::take(&mut self.pending);
         let mut readies: Vec<PendingReady> = Vec::with_capacity(touched.len());
         for region_id in touched {
@@ -206,7 +222,11 @@ impl StoreLoop {
             }
         }
         self.ctx.transport.flush();
-        self.write()?;
+        let pays = self.ctx.config.log_writer && readies.iter().any(|ready| ready.replicates);
+        if self.writer.is_busy() || (pays && is_plain && readies.iter().all(PendingReady::is_plain)) {
+            return self.go_on(readies);
+        }
+        self.write_all()?;
         for ready in readies {
             let region_id = ready.region_id;
             let Some(peer) = self.peers.get(region_id) else { continue };
@@ -219,21 +239,37 @@ impl StoreLoop {
         Ok(())
     }
 
-    fn write(&mut self) -> Result<()> {
-        if self.batch.is_empty() {
-            return Ok(());
+    /// Ends a round before its write.
+    fn go_on(&mut self, readies: Vec<PendingReady>) -> Result<()> {
+        for ready in readies {
+            if let Some(peer) = self.peers.get(ready.region_id) {
+                self.writer.next.push(peer.go_on(&self.ctx, ready));
+            }
         }
-        edge!("raftstore::persist::before");
-        let start = std::time::Instant::now();
-        let sync = std::mem::take(&mut self.sync) && !planted!(AnswerBeforeSync);
-        self.ctx.raft_log.write(&mut self.batch, sync)?;
-        metrics::RAFT_LOG_WRITE_SECONDS.observe(start.elapsed().as_secs_f64());
-        edge!("raftstore::persist::after");
-        Ok(())
+        self.write_behind()
     }
 
-    /// `false` for the message to stop.
+    /// More than replication happens: this round is written at once, behind all earlier ones. `false` if the disk has failed.
+    fn end_plain(&mut self) -> bool {
+        self.is_plain = false;
+        self.catch_up_log()
+    }
+
+    /// `false` for the message to stop, and when the disk has failed.
     fn handle(&mut self, msg: StoreMsg) -> bool {
+        let is_plain = match &msg {
+            StoreMsg::Propose { callback, .. } => matches!(callback, Callback::Write(_)),
+            StoreMsg::Applied { results, .. } => results.is_empty(),
+            // Of messages of other stores it shows when they are decoded.
+            StoreMsg::Written
+            | StoreMsg::Raft(_)
+            | StoreMsg::ReadIndex { .. }
+            | StoreMsg::AwaitApplied { .. } => true,
+            _ => false,
+        };
+        if !is_plain && !self.end_plain() {
+            return false;
+        }
         match msg {
             StoreMsg::Propose { region_id, term, data, callback } => match self.peers.get(region_id) {
                 Some(peer) => {
@@ -258,7 +294,22 @@ impl StoreLoop {
             },
             StoreMsg::Applied { region_id, results } => self.on_applied(region_id, results),
             StoreMsg::Truncate { region_id, index, force } => self.truncate(region_id, index, force),
-            StoreMsg::Raft(message) => self.step(&message),
+            StoreMsg::Raft(message) => {
+                let raft = incoming::decode(&message);
+                let peer = self.peers.get(message.region_id);
+                let is_plain =
+                    peer.zip(raft.as_ref()).is_some_and(|(peer, raft)| peer.is_plain(&message, raft));
+                if !is_plain && !self.end_plain() {
+                    return false;
+                }
+                self.step_decoded(&message, raft);
+            }
+            StoreMsg::Written => {
+                if let Err(error) = self.end_write(false) {
+                    self.ctx.engine.fail(error);
+                    return false;
+                }
+            }
             StoreMsg::TransferLeader { region_id, peer: to } => {
                 if let Some(peer) = self.peers.get(region_id) {
                     peer.transfer_leader(&self.ctx, &to);
@@ -305,7 +356,7 @@ impl StoreLoop {
             StoreMsg::NeedsSnapshot { region_id } => self.on_snapshot_needed(region_id),
             StoreMsg::CheckConsistency { region_id } => {
                 if let Some(peer) = self.peers.get(region_id) {
-                    peer.check_consistency();
+                    peer.check_consistency(self.ctx.engine.garbage_rule().safe_point);
                     self.mark(region_id);
                 }
             }

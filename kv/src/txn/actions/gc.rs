@@ -48,7 +48,8 @@ pub fn collect_garbage(
         found = reader.next_write(key)?;
     }
     if let Some(commit_ts) = tombstone {
-        txn.delete_write(key, commit_ts);
+        // Other replicas may have versions that a compaction has dropped here.
+        txn.delete_writes_from(key, commit_ts);
     }
     Ok(false)
 }

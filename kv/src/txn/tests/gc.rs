@@ -8,7 +8,7 @@ use rutile_proto::kvrpcpb::*;
 
 use super::{Script, mutation, put};
 use crate::mvcc::key::Key;
-use crate::txn::gc::find_garbage;
+use crate::txn::gc::{Sweep, find_garbage, garbage_rule};
 
 const LONG: &str = "a value of more than two hundred and fifty-five bytes lies in another column family than its record; \
     this one is made long enough by saying so at some length, and then by going on about it for a while, since nothing \
@@ -21,9 +21,10 @@ impl Script {
         let ctx = Context::default();
         let mut lower = Some(Vec::new());
         let mut count = 0;
+        let mut sweep = Sweep { safe_point: Timestamp(safe_point), ..Sweep::default() };
         while let Some(from) = lower {
             let snapshot = self.txns.snapshot(&ctx).await.unwrap();
-            let (keys, next) = find_garbage(&snapshot, from, Timestamp(safe_point)).unwrap();
+            let (keys, next) = find_garbage(&snapshot, from, &mut sweep).unwrap();
             count += keys.len();
             while self.txns.collect_garbage(&ctx, &keys, Timestamp(safe_point)).await.unwrap() {}
             lower = next;
@@ -69,6 +70,35 @@ async fn a_deleted_key_leaves_nothing() {
     assert_eq!(script.versions("k").await, (0, 0));
     script.expect("k", 21, None).await;
     script.expect("other", 40, Some("x")).await;
+}
+
+#[tokio::test]
+async fn compactions_drop_what_no_replica_misses() {
+    let script = Script::new();
+    for (start_ts, value) in [(10, LONG), (20, "b"), (30, "c"), (40, "d")] {
+        script.write(start_ts, start_ts + 5, vec![put("k", value)]).await;
+    }
+    script.rollback(36, &["k"]).await.unwrap();
+    script.write(10, 11, vec![put("gone", "a"), put("once", "a")]).await;
+    script.write(20, 21, vec![mutation(Op::Del, "gone", "")]).await;
+    script.kv.engine.set_garbage_rule(garbage_rule(Timestamp(38)));
+    script.kv.engine.compact_versions();
+    assert_eq!(script.versions("k").await, (3, 1), "the long one, the one at the safe point, the newer one");
+    assert_eq!(script.versions("gone").await, (1, 0), "the removal");
+    for (key, value) in [("k", Some("c")), ("gone", None), ("once", Some("a"))] {
+        script.expect(key, 38, value).await;
+    }
+    script.collect_garbage(38).await;
+    assert_eq!((script.versions("k").await, script.versions("gone").await), ((2, 0), (0, 0)));
+}
+
+#[test]
+fn large_regions_are_read_again_when_much_was_written() {
+    let (sweep, soon) =
+        (Sweep { records: 1_000_000, ..Sweep::default() }, std::time::Duration::from_secs(600));
+    assert!(!sweep.is_outdated(0, soon * 1000) && !sweep.is_outdated(1000, soon));
+    assert!(sweep.is_outdated(100_000, soon) && sweep.is_outdated(1, soon * 1000));
+    assert!(Sweep { left: 100_000, ..sweep }.is_outdated(0, soon));
 }
 
 #[tokio::test]

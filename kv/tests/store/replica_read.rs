@@ -1,11 +1,10 @@
 //! Reads of followers: as good as those of the leader, and stale ones that ask nobody.
 
-mod support;
-
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use crate::support::nodes::{Nodes, value};
 use bytes::Bytes;
 use rutile_kv::config::{Config, Span};
 use rutile_kv::mvcc::key::Key;
@@ -14,7 +13,6 @@ use rutile_kv::raftstore::RaftKv;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::*;
 use rutile_proto::tikvpb::tikv_client::TikvClient;
-use support::nodes::{Nodes, value};
 
 fn replica(ctx: &mut Context) {
     ctx.replica_read = true;

@@ -1,6 +1,4 @@
-//! What a commit costs: run with `cargo test --release --test group_commit -- --ignored --nocapture`.
-
-mod support;
+//! What a commit costs: run with `cargo test --release --test store -- group_commit --ignored --nocapture`.
 
 use std::fs::File;
 use std::io::Write;
@@ -8,10 +6,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use crate::support::{MemoryPd, TestStore, config};
 use bytes::Bytes;
 use rutile_kv::engine::Cf;
 use rutile_kv::raftstore::{Modify, RaftKv, WriteData};
-use support::{MemoryPd, TestStore, config};
 
 const SPAN: Duration = Duration::from_secs(3);
 

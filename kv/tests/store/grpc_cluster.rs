@@ -1,10 +1,10 @@
 //! Stores as nodes with ports: raft messages and snapshots over gRPC.
 
-mod support;
-
 use std::path::Path;
 use std::time::Duration;
 
+use crate::support::MemoryPd;
+use crate::support::cluster::wait_until;
 use bytes::Bytes;
 use raft::eraftpb::ConfChangeType;
 use rutile_kv::engine::Cf;
@@ -12,11 +12,9 @@ use rutile_kv::pd_client::PdClient;
 use rutile_kv::raftstore::{Modify, RaftKv, WriteData};
 use rutile_kv::server::node::Node;
 use rutile_proto::metapb;
-use support::MemoryPd;
-use support::cluster::wait_until;
 
 async fn start(dir: &Path, pd: &MemoryPd) -> Node {
-    support::nodes::start_node(dir, pd, |_| ()).await
+    crate::support::nodes::start_node(dir, pd, |_| ()).await
 }
 
 async fn put(nodes: &[Option<Node>], key: &str, value: &[u8]) {

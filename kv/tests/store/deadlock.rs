@@ -1,9 +1,8 @@
 //! Deadlocks over several stores: one transaction of the circle is told at once, and nobody without one.
 
-mod support;
-
 use std::time::{Duration, Instant};
 
+use crate::support::nodes::{Nodes, lock_request};
 use rutile_kv::config::Span;
 use rutile_kv::metrics;
 use rutile_kv::txn::deadlock::key_hash;
@@ -11,7 +10,6 @@ use rutile_proto::deadlock::DeadlockRequest;
 use rutile_proto::deadlock::deadlock_client::DeadlockClient;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::{KeyError, PessimisticRollbackRequest, WaitForEntry};
-use support::nodes::{Nodes, lock_request};
 
 /// Three regions, from "", "b" and "c" on, led by one node each.
 async fn three_regions() -> Nodes {
@@ -117,7 +115,7 @@ async fn a_new_detector_is_told_of_old_waits() {
     let closes = async {
         // The first wait is at the old detector by now.
         let waiting = || nodes.nodes[2].service().scheduler().lock_wait().waiting() == 1;
-        support::cluster::wait_until("the first one waits", waiting).await;
+        crate::support::cluster::wait_until("the first one waits", waiting).await;
         nodes.lead("a", 1).await;
         lock(&nodes, "b1", second).await
     };
@@ -187,7 +185,7 @@ async fn a_circle_that_is_not_there_aborts_nobody() {
         known.notified().await;
         let frees = async {
             let refuted = || metrics::DEADLOCKS_REFUTED.get() > before;
-            support::cluster::wait_until("the circle is not confirmed", refuted).await;
+            crate::support::cluster::wait_until("the circle is not confirmed", refuted).await;
             unlock(&nodes, "b1", first).await;
         };
         let (waits, ()) = futures::future::join(lock(&nodes, "b1", second), frees).await;

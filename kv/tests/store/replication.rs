@@ -1,15 +1,20 @@
 //! Regions with several peers: elections, partitions, catching up, changes of members.
 
-mod support;
-
 use std::time::{Duration, Instant};
 
 use raft::eraftpb::{ConfChangeType, MessageType};
+use rutile_kv::engine::Cf;
+use rutile_kv::mvcc::write::{Write, WriteType};
 use rutile_kv::raftstore::RaftKv;
+use rutile_kv::raftstore::{Modify, WriteData};
+use rutile_kv::txn::gc::garbage_rule;
+use rutile_proto::ids::Timestamp;
+use rutile_proto::kvrpcpb::Context;
 use rutile_proto::metapb::PeerRole;
 use rutile_proto::pdpb;
-use support::cluster::{Cluster, wait_until};
-use support::net::{Fate, ends, kind};
+
+use crate::support::cluster::{Cluster, wait_until};
+use crate::support::net::{Fate, ends, kind};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_leader_has_all_acknowledged_writes() {
@@ -436,6 +441,49 @@ async fn idle_regions_sleep_and_wake() {
     cluster.shutdown().await;
 }
 
+/// The key of a version in the write family.
+fn version(ts: u64) -> Vec<u8> {
+    rutile_kv::mvcc::key::Key::from_raw(&"versioned".into()).at(Timestamp(ts))
+}
+
+/// How many of them each store has.
+fn versions(cluster: &Cluster) -> [usize; 3] {
+    let newest = rutile_proto::key::data_key(&version(u64::MAX));
+    [0, 1, 2].map(|i| cluster.store(i).engine.versions_from(&newest).unwrap().len())
+}
+
+async fn modify(cluster: &Cluster, modifies: Vec<Modify>) {
+    let (leader, region) = cluster.wait_leader(b"").await;
+    let store = &cluster.store(leader).store;
+    let peer = region.peers.iter().find(|peer| peer.store_id == store.store_id()).copied();
+    let ctx = Context { region_id: region.id, region_epoch: region.region_epoch, peer, ..Context::default() };
+    store.write(&ctx, WriteData::new(modifies)).await.unwrap();
+}
+
+/// Two versions below the safe point, after which the first store alone compacts.
+async fn write_versions(cluster: &Cluster, timestamps: [u64; 2]) {
+    let record = Write::new(WriteType::Put, Timestamp(1), Some("v".into())).to_bytes();
+    (0..3).for_each(|i| cluster.store(i).engine.set_garbage_rule(garbage_rule(Timestamp(100))));
+    modify(
+        cluster,
+        timestamps.map(|ts| Modify::Put(Cf::Write, version(ts).into(), record.clone().into())).into(),
+    )
+    .await;
+    wait_until("all have them", || versions(cluster) == [2, 2, 2]).await;
+    cluster.store(0).engine.compact_versions();
+    assert_eq!(versions(cluster), [1, 2, 2]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_removed_version_takes_the_older_ones_of_each_replica_along() {
+    let cluster = Cluster::start(3).await;
+    cluster.replicate(b"").await;
+    write_versions(&cluster, [10, 20]).await;
+    modify(&cluster, vec![Modify::DeleteVersions(version(20).into())]).await;
+    wait_until("none is left", || versions(&cluster) == [0, 0, 0]).await;
+    cluster.shutdown().await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn replicas_that_differ_are_reported() {
     use rutile_kv::config::Span;
@@ -443,6 +491,8 @@ async fn replicas_that_differ_are_reported() {
     let cluster =
         Cluster::start_with(3, |config| config.raft.consistency_check_interval = Span::ms(100)).await;
     cluster.replicate(b"").await;
+    // One of them has dropped an old version that the others still have.
+    write_versions(&cluster, [10, 20]).await;
     let checked = CONSISTENCY_CHECKS.get();
     wait_until("replicas were compared", || CONSISTENCY_CHECKS.get() > checked + 6).await;
     assert_eq!(CONSISTENCY_ERRORS.get(), 0, "equal replicas were called different");

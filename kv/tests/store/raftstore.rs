@@ -1,10 +1,9 @@
 //! A store's replication with single-voter regions: reads, writes, splits, restarts, crashes.
 
-mod support;
-
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use crate::support::{MemoryPd, TestStore, config};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
@@ -13,7 +12,6 @@ use rutile_kv::config::ByteSize;
 use rutile_kv::engine::{Cf, IterOptions};
 use rutile_kv::raftstore::{Modify, RaftKv, RegionEvent, RegionObserver, WriteData};
 use rutile_proto::metapb;
-use support::{MemoryPd, TestStore, config};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_is_written_is_read() {

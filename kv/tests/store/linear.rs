@@ -2,19 +2,17 @@
 //!
 //! A run follows from its seed as far as threads allow; `LINEAR_SEEDS=17,42` replays seeds.
 
-mod support;
-
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use crate::support::cluster::Cluster;
+use crate::support::net::{Fate, ends};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use rutile_linear::{Kind, NEVER, Op, is_linearizable};
 use rutile_proto::metapb::PeerRole;
-use support::cluster::Cluster;
-use support::net::{Fate, ends};
 use tokio::sync::RwLock;
 
 const STORES: usize = 3;

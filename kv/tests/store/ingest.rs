@@ -1,7 +1,7 @@
 //! Table files that clients fill regions with: on one store and on three, over crashes, splits, and with a store away.
 
-mod support;
-
+use crate::support::cluster::{Cluster, wait_until};
+use crate::support::{MemoryPd, TestStore};
 use bytes::Bytes;
 use rutile_kv::config::Config;
 use rutile_kv::engine::Cf;
@@ -10,8 +10,6 @@ use rutile_kv::raftstore::RaftKv;
 use rutile_proto::import_sstpb::{Pair, SstMeta, WriteBatch};
 use rutile_proto::key::{data_key, txn_pd_key};
 use rutile_proto::{codec, errorpb, metapb};
-use support::cluster::{Cluster, wait_until};
-use support::{MemoryPd, TestStore};
 
 const TS: u64 = 77;
 /// Does not fit into a write record.
@@ -74,7 +72,7 @@ fn files_of(config: &Config) -> usize {
 #[tokio::test(flavor = "multi_thread")]
 async fn files_outlive_a_crash_before_the_flush() {
     let (dir, pd) = (tempfile::tempdir().unwrap(), MemoryPd::new(7));
-    let config = support::config(dir.path());
+    let config = crate::support::config(dir.path());
     let store = TestStore::start(&config, &pd).await;
     store.put(b"before", b"1").await;
     store.engine.flush().unwrap();
@@ -110,7 +108,7 @@ async fn files_outlive_a_crash_before_the_flush() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_region_that_was_split_refuses_files() {
     let (dir, pd) = (tempfile::tempdir().unwrap(), MemoryPd::new(7));
-    let store = TestStore::start(&support::config(dir.path()), &pd).await;
+    let store = TestStore::start(&crate::support::config(dir.path()), &pd).await;
     let region = store.store.region_of_key(b"").unwrap();
     let files = write(&store, &region, 1, 0..100);
     store.split(&[&txn_pd_key(&key(50))]).await;

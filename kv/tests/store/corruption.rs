@@ -1,14 +1,12 @@
 //! Broken files: a store refuses to start and names the file, or it tolerates what a crash leaves; it never loses what it acknowledged.
 
-mod support;
-
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use crate::support::{MemoryPd, TestStore, config};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use rutile_kv::config::Config;
-use support::{MemoryPd, TestStore, config};
 
 fn files(dir: &Path, extension: &str) -> Vec<PathBuf> {
     let mut found: Vec<PathBuf> = fs::read_dir(dir)

@@ -1,14 +1,12 @@
 //! Merges of regions with several peers.
 
-mod support;
-
 use std::time::Duration;
 
+use crate::support::cluster::{Cluster, wait_until};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use rutile_kv::raftstore::RaftKv;
 use rutile_proto::metapb;
-use support::cluster::{Cluster, wait_until};
 
 /// Merges the region of one key into that of another, when both leaders are where they can.
 async fn merge(cluster: &Cluster, source: &[u8], target: &[u8]) {
