@@ -44,10 +44,12 @@ fuzz-sql: ## random statements, beside a MySQL given as MYSQL_PEER=host:port: FU
 	RUTILE_BIN=$(CARGO_TARGET_DIR)/release/rutile $(CARGO_TARGET_DIR)/release/rutile-fuzz
 
 bench: setup-bench ## sysbench beside MariaDB (and a MySQL given as MYSQL_PEER=host:port), on three stores beside Galera, raw access beside etcd
-	cargo build --release --locked --workspace --bins
+	cargo build --release --locked --workspace --bins --examples
 	scripts/bench-sysbench.sh
 	BENCH_NODES=3 scripts/bench-sysbench.sh
+	scripts/bench-tpcc.sh
 	scripts/bench-features.sh
+	scripts/bench-rows.sh
 	scripts/bench-ddl.sh
 	scripts/bench-raw.sh
 
@@ -61,7 +63,7 @@ soak: build ## long runs: faults and schema changes for an hour each (FAULT_SECO
 	FAULTS=$${ROUNDS:-200} FAULT_SECONDS=$${FAULT_SECONDS:-3600} KILLS=10 SCALE_OUT_REGIONS=150 \
 		cargo test --release --locked --workspace --test fault -- --nocapture --test-threads 1
 	SCHEMA_SOAK_SECONDS=$${SCHEMA_SOAK_SECONDS:-3600} cargo test --release --locked --workspace --test schema_soak -- --nocapture --test-threads 1
-	LINEAR_SEEDS=$$(seq -s, 1 $${SEEDS:-100}) cargo test --release --locked --workspace --test linear -- --nocapture
+	LINEAR_SEEDS=$$(seq -s, 1 $${SEEDS:-100}) cargo test --release --locked --workspace --test store -- linear:: --nocapture
 
 dist:
 	cargo build --profile dist --locked --workspace --bin rutile

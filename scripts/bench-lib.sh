@@ -104,3 +104,25 @@ start_mariadb() { # options…
   wait_ready "$port"
   names+=(mariadb); ports+=("$port")
 }
+
+# compare_transactions CASES THREADS: a table of what sysbench counts in `measure PORT CASE THREADS` on each server.
+compare_transactions() {
+  local header rule name case t i line own best out tps ratio
+  header="| case | threads |"; rule="|---|---|"
+  for name in "${names[@]}"; do header+=" $name |"; rule+="---|"; done
+  echo "$header ratio to the better peer |"
+  echo "$rule---|"
+  for case in $1; do
+    for t in $2; do
+      line="| $case | $t |" own="" best=0
+      for i in "${!names[@]}"; do
+        out=$(measure "${ports[$i]}" "$case" "$t" 2>&1) || { echo "$out" >&2; out="transactions: 0 (0 per sec.)"; }
+        tps=$(sed -n 's/.*transactions:.*(\([0-9.]*\) per sec.*/\1/p' <<<"$out")
+        [ "${names[$i]}" = rutile ] && own=$tps || best=$(awk -v a="$best" -v b="$tps" 'BEGIN { print (b > a) ? b : a }')
+        line+=" $tps |"
+      done
+      ratio=$(awk -v a="$own" -v b="$best" 'BEGIN { if (b > 0) printf "%.2f", a / b; else print "-" }')
+      echo "$line $ratio |"
+    done
+  done
+}

@@ -51,6 +51,8 @@ sb() { # port case threads command
     --mysql-ssl=off --tables="$tables" --table-size="$rows" --threads="$3" --time="$seconds" --report-interval=0 "$4"
 }
 
+measure() { sb "$@" run; }
+
 prepare() { # port
   query "$1" 'DROP DATABASE IF EXISTS sbtest; CREATE DATABASE sbtest'
   sb "$1" read_write 4 prepare >/dev/null
@@ -64,20 +66,4 @@ esac
 if [ "$nodes" = 1 ]; then add_mysql; fi
 for port in "${ports[@]}"; do prepare "$port"; done
 
-header="| case | threads |"; rule="|---|---|"
-for name in "${names[@]}"; do header+=" $name |"; rule+="---|"; done
-echo "$header ratio to the better peer |"
-echo "$rule---|"
-for case in $cases; do
-  for t in $threads; do
-    line="| $case | $t |" own="" best=0
-    for i in "${!names[@]}"; do
-      out=$(sb "${ports[$i]}" "$case" "$t" run 2>&1) || { echo "$out" >&2; out="transactions: 0 (0 per sec.)"; }
-      tps=$(sed -n 's/.*transactions:.*(\([0-9.]*\) per sec.*/\1/p' <<<"$out")
-      [ "${names[$i]}" = rutile ] && own=$tps || best=$(awk -v a="$best" -v b="$tps" 'BEGIN { print (b > a) ? b : a }')
-      line+=" $tps |"
-    done
-    ratio=$(awk -v a="$own" -v b="$best" 'BEGIN { if (b > 0) printf "%.2f", a / b; else print "-" }')
-    echo "$line $ratio |"
-  done
-done
+compare_transactions "$cases" "$threads"

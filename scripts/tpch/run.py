@@ -1,14 +1,15 @@
 #!/usr/bin/env python3
 """TPC-H on MySQL servers: loads what is missing, runs the queries, compares the rows with DuckDB's, prints a Markdown table.
 
-The first server is ours, the others stand beside it. Times are seconds of the fastest of --runs runs, rows fetched.
+The first server is ours, the others stand beside it. Times are seconds, rows fetched. Ours runs all queries after the load, then a second
+time, both without its result cache; then with it; then while rows are changed. The others run them --runs times, of which the fastest counts.
 """
 
 import argparse
 import concurrent.futures
 import datetime
 import decimal
-import json
+import os
 import pathlib
 import re
 import subprocess
@@ -19,8 +20,11 @@ import time
 import duckdb
 import pymysql
 
+from changes import Changes
+
 HERE = pathlib.Path(__file__).parent
 TABLES = ["region", "nation", "supplier", "part", "partsupp", "customer", "orders", "lineitem"]
+NO_RESULT_CACHE = "SET rutile_result_cache = OFF"
 # (column, descending) of the ORDER BY keys, by which an answer must be sorted; rows equal in them may come in any order.
 ORDERS = {
     1: [(0, 0), (1, 0)], 2: [(0, 1), (2, 0), (1, 0), (3, 0)], 3: [(1, 1), (2, 0)], 4: [(0, 0)], 5: [(1, 1)],
@@ -58,11 +62,8 @@ def plain(value):
     return value
 
 
-def answers(folder, scale):
-    """What DuckDB answers, kept beside the data."""
-    path = folder / "answers.json"
-    if path.exists():
-        return {int(number): rows for number, rows in json.loads(path.read_text()).items()}
+def oracle(folder):
+    """The tables in DuckDB."""
     db = duckdb.connect()
     # Keys do not matter here.
     schema = re.sub(r",\s*(PRIMARY )?KEY \([^)]*\)", "", (HERE / "schema.sql").read_text())
@@ -73,19 +74,21 @@ def answers(folder, scale):
         # Each line ends with a separator: one more, empty column.
         db.execute(f"INSERT INTO {table} SELECT * EXCLUDE (c{width}) FROM read_csv('{folder / table}.tbl', delim='|', "
                    f"header=false, quote='', columns={{{columns}}})")
-    found = {n: [[plain(v) for v in row] for row in db.execute(query(n, scale)).fetchall()] for n in range(1, 23)}
-    path.write_text(json.dumps(found))
-    return found
+    return db
+
+
+def answer(db, number, scale):
+    return [[plain(v) for v in row] for row in db.execute(query(number, scale)).fetchall()]
 
 
 def load(address, database, folder):
-    """Loads the tables unless they are there already, two at a time."""
+    """Loads the tables unless they are there already, two at a time; how long that took."""
     with connect(address) as connection, connection.cursor() as cursor:
         cursor.execute(f"CREATE DATABASE IF NOT EXISTS {database}")
         cursor.execute(f"USE {database}")
         cursor.execute("SHOW TABLES LIKE 'loaded'")
         if cursor.fetchall():
-            return
+            return None
         for table in reversed(TABLES):
             cursor.execute(f"DROP TABLE IF EXISTS {table}")
         for statement in (HERE / "schema.sql").read_text().split(";"):
@@ -107,7 +110,7 @@ def load(address, database, folder):
         except pymysql.Error as error:
             print(f"ANALYZE TABLE on {address}: {error}", file=sys.stderr)
         cursor.execute("CREATE TABLE loaded (id INT PRIMARY KEY)")
-    print(f"loaded {address} in {time.monotonic() - start:.1f} s", file=sys.stderr)
+    return time.monotonic() - start
 
 
 def close(a, b):
@@ -134,29 +137,78 @@ def is_right(number, got, expected):
     return True
 
 
-def run(address, database, number, scale, expected, runs, timeout):
-    """The fastest time in seconds (None: failed) and a word about the answer."""
-    best = None
-    for _ in range(runs):
-        connection = connect(address, database)
-        timer = threading.Timer(timeout, kill, (address, connection.thread_id()))
-        timer.start()
-        start = time.monotonic()
-        try:
-            with connection.cursor() as cursor:
-                cursor.execute(query(number, scale))
-                got = [[plain(v) for v in row] for row in cursor.fetchall()]
-        except pymysql.Error as error:
-            late = time.monotonic() - start >= timeout
-            return None, f"over {timeout} s" if late else f"ERROR {error.args[-1]}"
-        finally:
-            timer.cancel()
-            connection.close()
-        took = time.monotonic() - start
-        best = took if best is None else min(best, took)
-        if not is_right(number, got, expected):
-            return best, f"WRONG ({len(got)} rows for {len(expected)})"
-    return best, "right"
+def timed(work, *arguments):
+    start = time.monotonic()
+    result = work(*arguments)
+    return time.monotonic() - start, result
+
+
+def fetch(connection, statement):
+    with connection.cursor() as cursor:
+        cursor.execute(statement)
+        return [[plain(v) for v in row] for row in cursor.fetchall()]
+
+
+class Course:
+    """All queries, one after the other, as a column of the table."""
+
+    def __init__(self, options, database, db):
+        self.options, self.database, self.db = options, database, db
+        self.columns, self.wrong = {}, []
+
+    def ask(self, address, number, before):
+        """Seconds, the rows (None: too late), and what the last statement of `before` gave."""
+        with connect(address, self.database) as connection:
+            told = [fetch(connection, statement) for statement in before]
+            timer = threading.Timer(self.options.timeout, kill, (address, connection.thread_id()))
+            timer.start()
+            start = time.monotonic()
+            try:
+                rows = fetch(connection, query(number, self.options.scale))
+            except pymysql.Error:
+                if time.monotonic() - start < self.options.timeout:
+                    raise
+                rows = None
+            finally:
+                timer.cancel()
+            return time.monotonic() - start, rows, told[-1:]
+
+    def note(self, name, number, took):
+        column = self.columns.setdefault(name, {})
+        column[number] = min(took, column.get(number, took))
+
+    def judge(self, name, number, rows, expected):
+        if rows is None or not is_right(number, rows, expected):
+            self.wrong.append(f"{name}: query {number} {'was given up' if rows is None else 'is WRONG'}")
+
+    def run(self, name, address, expected, before=()):
+        for number in self.options.queries:
+            took, rows, _ = self.ask(address, number, before)
+            self.note(name, number, took)
+            self.judge(name, number, rows, expected[number])
+
+    def run_under_writes(self, name, address):
+        """Afterwards DuckDB makes the same changes, and answers each query where its snapshot was."""
+        with Changes(lambda: connect(address, self.database), self.db, self.options.writes) as changes:
+            before = [NO_RESULT_CACHE, "START TRANSACTION WITH CONSISTENT SNAPSHOT", Changes.MADE]
+            results = [(number, *self.ask(address, number, before)) for number in self.options.queries]
+        for number, took, rows, [made] in results:
+            changes.repeat_in_oracle(made)
+            self.note(name, number, took)
+            self.judge(name, number, rows, answer(self.db, number, self.options.scale))
+        return changes.rate
+
+    def print(self):
+        print("| query | " + " | ".join(self.columns) + " |\n" + "|---" * (1 + len(self.columns)) + "|")
+        for number in self.options.queries:
+            print(f"| {number} | " + " | ".join(f"{column[number]:.3f}" for column in self.columns.values()) + " |")
+        print("| all | " + " | ".join(f"{sum(column.values()):.2f}" for column in self.columns.values()) + " |\n")
+
+
+def memory(pid, field="VmRSS"):
+    """Of a process, where it is known."""
+    found = pid and re.search(rf"{field}:\s*(\d+)", pathlib.Path(f"/proc/{pid}/status").read_text())
+    return f"{int(found[1]) // 1024} MB" if found else "unknown"
 
 
 def kill(address, thread):
@@ -170,29 +222,38 @@ def main():
     parser.add_argument("--scale", type=float, default=0.1)
     parser.add_argument("--folder", type=pathlib.Path, required=True, help="where the generated data is kept")
     parser.add_argument("--queries", type=lambda text: [int(n) for n in text.split(",")], default=list(range(1, 23)))
-    parser.add_argument("--runs", type=int, default=2)
+    parser.add_argument("--runs", type=int, default=1)
+    parser.add_argument("--writes", type=int, default=500, help="statements a second in the last run, which leaves the tables changed; 0: none")
+    parser.add_argument("--pid", type=int, help="the process of our server, for its memory")
     parser.add_argument("--timeout", type=float, default=300, help="seconds per query")
     options = parser.parse_args()
     servers = [server.split("=", 1) for server in options.servers]
     scale, folder = options.scale, options.folder / f"sf{options.scale:g}"
     database = f"tpch{options.scale:g}".replace(".", "_")
     generate(folder, scale)
-    expected = answers(folder, scale)
-    for _, address in servers:
-        load(address, database, folder)
-    names = [name for name, _ in servers]
-    print("| query | " + " | ".join(f"{name}, s" for name in names) + " | " + " | ".join(names) + " |")
-    print("|" + "---|" * (1 + 2 * len(names)))
-    totals, wrong = [0.0] * len(names), 0
-    for number in options.queries:
-        results = [run(address, database, number, scale, expected[number], options.runs, options.timeout)
-                   for _, address in servers]
-        times = [f"{took:.3f}" if took is not None else "-" for took, _ in results]
-        print(f"| {number} | " + " | ".join(times) + " | " + " | ".join(word for _, word in results) + " |", flush=True)
-        totals = [total + (took if took is not None else options.timeout) for total, (took, _) in zip(totals, results)]
-        wrong += results[0][1] != "right"
-    print("| all | " + " | ".join(f"{total:.3f}" for total in totals) + " |" + " |" * len(names))
-    return 1 if wrong else 0
+    course, (own, address) = Course(options, database, oracle(folder)), servers[0]
+    notes = [f"Memory before the load: {memory(options.pid)}."]
+    for name, where in servers:
+        if took := load(where, database, folder):
+            notes.append(f"Loading {name}: {took:.1f} s.")
+    os.sync()
+    expected = {}
+    for number in options.queries * 2:
+        took, expected[number] = timed(answer, course.db, number, scale)
+        course.note("duckdb", number, took)
+    notes.append(f"Memory after the load: {memory(options.pid)}.")
+    course.run(f"{own}, first", address, expected, [NO_RESULT_CACHE])
+    course.run("second", address, expected, [NO_RESULT_CACHE])
+    for _ in range(2):
+        course.run("with result cache", address, expected)
+    if options.writes:
+        notes.append(f"Writes: {course.run_under_writes('under writes', address):.0f} statements a second.")
+    failed = bool(course.wrong)
+    for name, where in servers[1:] * options.runs:
+        course.run(name, where, expected)
+    course.print()
+    print(*notes, f"Memory at most: {memory(options.pid, 'VmHWM')}.", *(course.wrong or ["All answers are right."]), sep="\n")
+    return int(failed)
 
 
 if __name__ == "__main__":

@@ -1,0 +1,30 @@
+#!/usr/bin/env bash
+# Many rows on Rutile's playground: scans from the engine and from kept blocks, by one thread; the memory of one large transaction.
+#   BENCH_ROWS=3000000  RUTILE_BIN=…
+set -euo pipefail
+# shellcheck source=scripts/bench-lib.sh
+source "$(dirname "$0")/bench-lib.sh"
+rows=${BENCH_ROWS:-3000000}
+
+start_rutile
+sql() { query "${ports[0]}" "$1"; }
+megabytes() { awk -v field="$1:" '$1 == field { print int($2 / 1024) }' "/proc/${pids[0]}/status"; }
+lines() { seq "$1" | awk -v width="$2" '{ printf "%d\t%d\t%d\t%0" width "d\n", $1, $1 % 20, $1 * 7919 % 100003, $1 }' >"$work/rows"; }
+
+sql 'CREATE DATABASE b; CREATE TABLE b.written (id INT PRIMARY KEY, g INT, v INT, s VARCHAR(200)); CREATE TABLE b.scanned LIKE b.written'
+lines 1000000 180
+before=$(megabytes VmRSS)
+sql "BEGIN; LOAD DATA LOCAL INFILE '$work/rows' INTO TABLE b.written; COMMIT"
+sleep 10
+echo "A transaction of a million rows, $(du -m "$work/rows" | cut -f1) MB: $before MB before, $(megabytes VmHWM) MB at most, $(megabytes VmRSS) MB after."
+
+lines "$rows" 10
+sql "LOAD DATA LOCAL INFILE '$work/rows' INTO TABLE b.scanned; ANALYZE TABLE b.scanned" >/dev/null
+rate() {
+  sql "SET rutile_result_cache = OFF, rutile_scan_concurrency = 1, @begun = NOW(6); $1;
+    SELECT ROUND($rows / TIMESTAMPDIFF(MICROSECOND, @begun, NOW(6)), 1)" | tail -n 1
+}
+printf '\n| million rows a second, one thread | first run | second | third |\n|---|---|---|---|\n'
+for scan in 'SELECT COUNT(*) FROM b.scanned' 'SELECT g, SUM(v) FROM b.scanned WHERE v > 50000 GROUP BY g'; do
+  echo "| \`$scan\` | $(rate "$scan") | $(rate "$scan") | $(rate "$scan") |"
+done
