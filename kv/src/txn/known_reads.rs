@@ -66,7 +66,7 @@ impl Scheduler {
             return Ok(Some(KnownRead { region_id, known: None, unknown: None }));
         };
         self.begin(options, scope).await?;
-        let flow = self.raft().serves_from(ctx, &*cache);
+        let flow = self.raft().serves_from(ctx, &*cache).inspect(|_| cache.enter(ctx));
         Ok(Some(KnownRead { region_id, known: flow.map(|flow| (cache, flow)), unknown: None }))
     }
 

@@ -260,6 +260,7 @@ impl Scheduler {
         let view = self.0.memory_locks.view(snapshot.region(), snapshot.term());
         let known = self.0.versions.get(ctx.region_id);
         let known = known.filter(|known| self.0.raft.serves_from(ctx, &**known).is_some());
+        let known = known.inspect(|known| known.enter(ctx));
         let reader = CommandReader::new(MvccReader::new(snapshot.clone()).knowing(known), view.clone());
         Ok(Started { latches, view, snapshot, reader })
     }

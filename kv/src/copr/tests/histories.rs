@@ -126,7 +126,8 @@ impl History {
                 let at = self.rng.random_range(0..self.open.len());
                 self.end(at).await;
             }
-            21 => {
+            // It would end a planted fault.
+            21 if !self.store.kv.unnoted.load(Ordering::Relaxed) => {
                 let rows = self.rows(3, 500);
                 self.store.kv.change_elsewhere(true);
                 self.write(&rows).await;
@@ -288,4 +289,35 @@ async fn blocks_without_a_passing_row_are_skipped() {
     let (rows, cost) = scan(&store, last()).await.unwrap();
     assert_eq!(rows.len(), 1);
     assert!(cost.skipped_keys >= 4096, "{cost:?}");
+}
+
+/// Uses answers again as a client does, and compares them with plain scans: how often, or `None` if one was wrong.
+/// `careless`: also for snapshots that are older than the answer's.
+async fn answers_used_again(careless: bool) -> Option<usize> {
+    let mut history = History::new(5).await;
+    let (mut kept, mut used): (Option<(u64, coprocessor::Response)>, usize) = (None, 0);
+    for round in 0..300 {
+        if round % 3 == 0 {
+            history.change().await;
+        }
+        let coprocessor::Request { start_ts, context, .. } = history.asked();
+        let asked = coprocessor::Request { context, ..request(Vec::new(), false, start_ts) };
+        let known = kept.clone().filter(|(ts, _)| careless || *ts <= start_ts).map(|(_, answer)| answer);
+        let cache_if_match_version = known.as_ref().map_or(0, |answer| answer.cache_last_version);
+        let again = coprocessor::Request { is_cache_enabled: true, cache_if_match_version, ..asked.clone() };
+        let answer = history.store.ask(again).await;
+        if answer.is_cache_hit {
+            scan(&history.plain, asked).await.ok().filter(|(rows, _)| *rows == rows_of(&known.unwrap()))?;
+            used += 1;
+        } else if answer.can_be_cached && answer.range.is_none() {
+            kept = Some((start_ts, answer));
+        }
+    }
+    Some(used)
+}
+
+#[tokio::test]
+async fn answers_hold_while_their_region_is_where_it_was() {
+    assert!(answers_used_again(false).await > Some(20));
+    assert_eq!(answers_used_again(true).await, None);
 }

@@ -16,13 +16,14 @@ mod piece;
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use dashmap::DashMap;
 use parking_lot::{Mutex, RwLock};
 use rutile_proto::ids::Timestamp;
+use rutile_proto::kvrpcpb::Context;
 use smallvec::SmallVec;
 
 use self::piece::Piece;
@@ -116,6 +117,8 @@ pub enum Miss {
 /// Of one region.
 pub struct VersionCache {
     state: RwLock<State>,
+    /// The version of the region's epoch: nothing in here was read under an earlier one.
+    version: AtomicU64,
     /// There may be entries, or a piece is being read in.
     is_active: AtomicBool,
     /// A change was told while it was not.
@@ -306,11 +309,23 @@ impl VersionCache {
     fn new(shared: Arc<Shared>) -> Self {
         VersionCache {
             state: RwLock::default(),
+            version: AtomicU64::new(0),
             is_active: AtomicBool::new(false),
             skipped: AtomicBool::new(false),
             misses: AtomicU32::new(0),
             used_at: AtomicU32::new(shared.now()),
             shared,
+        }
+    }
+
+    /// Before it serves a request that was checked against the region's epoch. A merge is applied before the larger range is published:
+    /// what was read in between says that the region ends where it goes on now.
+    pub fn enter(&self, ctx: &Context) {
+        let version = ctx.region_epoch.unwrap_or_default().version;
+        if self.version.load(Ordering::Acquire) < version {
+            let mut state = self.state.write();
+            self.shared.resize(state.forget().1, 0);
+            self.version.fetch_max(version, Ordering::Release);
         }
     }
 

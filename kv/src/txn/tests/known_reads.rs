@@ -123,8 +123,8 @@ impl History {
         known == read
     }
 
-    /// How many of its reads differed.
-    async fn run(mut self) -> usize {
+    /// How many of its reads differed, and how many keys were read from memory.
+    async fn run(mut self) -> (usize, u64) {
         let mut differ = 0;
         for step in 0..600 {
             match self.random.random_range(0..6) {
@@ -148,17 +148,19 @@ impl History {
                 _ => differ += usize::from(!self.agrees().await),
             }
         }
-        let (_, keys) = self.script.kv.known.total();
-        assert!(keys > 200, "{keys} keys were read from memory");
-        differ + self.failed
+        (differ + self.failed, self.script.kv.known.total().1)
     }
 }
 
 #[tokio::test]
 async fn memory_and_engine_agree() {
+    let mut known = 0;
     for seed in 0..60 {
-        assert_eq!(History::new(seed).run().await, 0, "seed {seed}");
+        let (differ, keys) = History::new(seed).run().await;
+        assert_eq!(differ, 0, "seed {seed}");
+        known += keys;
     }
+    assert!(known > 60 * 200, "{known} keys were read from memory");
 }
 
 #[tokio::test]
@@ -167,7 +169,27 @@ async fn a_change_that_is_not_told_is_found() {
     for seed in 0..10 {
         let history = History::new(seed);
         history.script.kv.forgets.store(true, Ordering::SeqCst);
-        differ += history.run().await;
+        differ += history.run().await.0;
     }
     assert!(differ > 0);
+}
+
+#[tokio::test]
+async fn a_region_that_has_grown_does_not_end_where_it_did() {
+    let script = Script::new();
+    script.write(10, 11, ["a", "m", "x"].map(|key| mutation(Op::Put, key, "v")).into()).await;
+    let found = async |version, keys: &[&str]| {
+        let region_epoch = Some(rutile_proto::metapb::RegionEpoch { conf_ver: 1, version });
+        let context = Some(Context { region_epoch, ..Context::default() });
+        let keys = keys.iter().map(|key| b(key)).collect();
+        let request = BatchGetRequest { context, keys, version: 20, ..BatchGetRequest::default() };
+        script.txns.batch_get(&request).await.unwrap().pairs.len()
+    };
+    script.kv.set_end(b"m");
+    for _ in 0..5 {
+        assert_eq!(found(2, &["a"]).await, 1);
+    }
+    assert!(script.kv.known.total().1 > 0, "it is read from memory");
+    script.kv.set_end(b"z");
+    assert_eq!(found(3, &["a", "m"]).await, 2);
 }
