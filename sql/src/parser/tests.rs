@@ -26,7 +26,10 @@ fn accepts_what_sqlparser_prints() {
             .with_options(ParserOptions::new().with_unescape(false));
         Some(parser.try_with_sql(sql).ok()?.parse_statements().ok()?.first()?.to_string())
     };
-    let printed: Vec<String> = include_str!("testdata/accepted.sql").lines().filter_map(printed).collect();
+    // Of these it prints what is not MySQL's: it drops the literals of SHOW, and puts USING where PostgreSQL has it.
+    let is_mysql = |sql: &String| !sql.starts_with("SHOW") && !sql.contains("ON t USING");
+    let printed: Vec<String> =
+        include_str!("testdata/accepted.sql").lines().filter_map(printed).filter(is_mysql).collect();
     assert!(printed.len() > 100, "sqlparser reads {} only", printed.len());
     let refused: Vec<&String> = printed.iter().filter(|sql| parse(sql).is_err()).collect();
     assert!(refused.is_empty(), "{refused:#?}");
