@@ -166,6 +166,11 @@ async fn alter(client: &mut Client, table: &str, clauses: &str) -> bool {
                 1205 | 1317 | 8214 => true,
                 1062 => message.contains(".ud'"),
                 1452 => clauses.contains("FOREIGN KEY"),
+                // Rows that an exchange brought have outlived their partition.
+                1526 if clauses.starts_with("PARTITION BY RANGE") && message.contains("value 150000") => {
+                    let _ = client.run(&format!("DELETE FROM {table} WHERE w = -1")).await;
+                    true
+                }
                 // What is to be added is there, or what is to be changed is not: a change went on whose client lost its server.
                 1060 | 1061 | 1068 | 1091 | 1505..=1520 | 1826 | 3821 | 3822 => true,
                 _ => false,
