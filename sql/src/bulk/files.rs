@@ -47,7 +47,7 @@ pub async fn take_in_all(
             while bytes < FILE_BYTES
                 && let Some(pair) = next()?
             {
-                if let Some(last) = last.replace(pair.clone()).filter(|last| last.key == pair.key) {
+                if let Some(last) = pairs.last().or(last.as_ref()).filter(|last| last.key == pair.key) {
                     if last.value != pair.value {
                         return Ok((count, Some(pair)));
                     }
@@ -58,6 +58,7 @@ pub async fn take_in_all(
                 pairs.push(pair);
             }
             background::rest();
+            last = pairs.last().cloned();
             count += pairs.len() as u64;
             if pairs.is_empty() || files.blocking_send(pairs).is_err() {
                 return Ok((count, None));

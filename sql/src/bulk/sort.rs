@@ -88,10 +88,16 @@ impl ChunkBuilder {
 
     /// The pairs in the order of their keys.
     pub fn sorted(mut self) -> Chunk {
-        let data = Bytes::from(self.data);
+        let data = self.data;
         let key = |slot: &Slot| &data[slot.at as usize..(slot.at + slot.key) as usize];
         self.slots.sort_unstable_by(|a, b| a.head.cmp(&b.head).then_with(|| key(a).cmp(key(b))));
-        Chunk { data, slots: Arc::new(self.slots), next: 0 }
+        // Moved while they are in the processor's cache: whoever merges and writes them reads straight on.
+        let mut in_order = Vec::with_capacity(data.len());
+        for slot in &mut self.slots {
+            let at = std::mem::replace(&mut slot.at, in_order.len() as u32) as usize;
+            in_order.extend_from_slice(&data[at..][..slot.key as usize + slot.value as usize]);
+        }
+        Chunk { data: in_order.into(), slots: Arc::new(self.slots), next: 0 }
     }
 }
 

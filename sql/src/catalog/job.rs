@@ -9,7 +9,7 @@ use std::sync::Arc;
 use rutile_client::KeyRange;
 use serde::{Deserialize, Serialize};
 
-use super::model::{SchemaState, TableId, TableInfo};
+use super::model::{IndexId, SchemaState, TableId, TableInfo};
 use crate::Error;
 
 /// A job: the schema version that began it.
@@ -216,6 +216,33 @@ impl JobProgress {
             .filter_map(|(start, end)| Some(KeyRange::new(hex::decode(start).ok()?, hex::decode(end).ok()?)));
         decoded.collect()
     }
+}
+
+/// What other servers do for a job, by their ids.
+pub type Shares = BTreeMap<u64, Share>;
+
+/// Rows whose entries another server than the job's fills in.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Share {
+    /// The table or partition.
+    pub table: TableId,
+    pub indexes: Vec<IndexId>,
+    /// From a key up to another one.
+    pub rows: (Vec<u8>, Vec<u8>),
+    /// The timestamp at which they are read and their entries committed.
+    pub at: u64,
+    /// Once it is done.
+    pub filled: Option<Filled>,
+}
+
+/// What came of a range of rows.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Filled {
+    pub rows: u64,
+    /// Those of unique indexes.
+    pub entries: u64,
+    /// There were other entries among these.
+    pub overlapped: bool,
 }
 
 /// What people ask of a job: its server looks for it again and again.

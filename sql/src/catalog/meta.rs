@@ -14,6 +14,8 @@
 //! m/j job_id               a change of the schema, under way or over: Job as JSON
 //! m/p job_id               how far it is: JobProgress as JSON
 //! m/k job_id               what people ask of it: Wish as JSON
+//! m/l job_id               how many rows a second it may do, decimal text
+//! m/h job_id               what other servers do for it: Shares as JSON
 //! m/g table_id             a dropped table whose data is to be removed: DroppedTable as JSON
 //! ```
 //!
@@ -30,7 +32,7 @@ use serde::{Deserialize, Serialize};
 
 use super::binding::Bindings;
 use super::difference::{Touched, VERSIONS_MAX};
-use super::job::{Job, JobId, JobProgress, Wish};
+use super::job::{Job, JobId, JobProgress, Shares, Wish};
 use super::model::{DatabaseId, DatabaseInfo, TableId, TableInfo};
 use crate::privilege::{Account, AccountName, AccountSet};
 use crate::{Error, Result};
@@ -46,6 +48,8 @@ const TOUCHED_PREFIX: &[u8] = b"m/c";
 const JOB_PREFIX: &[u8] = b"m/j";
 const PROGRESS_PREFIX: &[u8] = b"m/p";
 const WISH_PREFIX: &[u8] = b"m/k";
+const LIMIT_PREFIX: &[u8] = b"m/l";
+const SHARES_PREFIX: &[u8] = b"m/h";
 const ACCOUNTS_VERSION_KEY: &[u8] = b"m/a";
 const ACCOUNT_PREFIX: &[u8] = b"m_account/";
 
@@ -318,9 +322,19 @@ impl<'a> Meta<'a> {
         }
     }
 
+    /// Notes how many rows a second a job may do; 0 for any number.
+    pub fn set_limit(&self, id: JobId, rows_per_s: u64) -> Result<()> {
+        Ok(self.txn.put(id_key(LIMIT_PREFIX, &[id.0]), encode(&rows_per_s)?)?)
+    }
+
+    /// Notes what other servers do for a job.
+    pub fn put_shares(&self, id: JobId, shares: &Shares) -> Result<()> {
+        Ok(self.txn.put(id_key(SHARES_PREFIX, &[id.0]), encode(shares)?)?)
+    }
+
     /// Forgets a job.
     pub fn delete_job(&self, id: JobId) -> Result<()> {
-        for prefix in [JOB_PREFIX, PROGRESS_PREFIX, WISH_PREFIX] {
+        for prefix in [JOB_PREFIX, PROGRESS_PREFIX, WISH_PREFIX, LIMIT_PREFIX, SHARES_PREFIX] {
             self.txn.delete(id_key(prefix, &[id.0]))?;
         }
         Ok(())
@@ -365,19 +379,31 @@ pub fn job_key(id: JobId) -> Vec<u8> {
 
 /// A job's record.
 pub async fn job(snapshot: &Snapshot, id: JobId) -> Result<Option<Job>> {
-    let key = id_key(JOB_PREFIX, &[id.0]);
-    snapshot.get(&key).await?.map(|value| decode(&key, &value)).transpose()
+    of_job(snapshot, JOB_PREFIX, id).await
 }
 
 /// How far a job is.
 pub async fn progress(snapshot: &Snapshot, id: JobId) -> Result<Option<JobProgress>> {
-    let key = id_key(PROGRESS_PREFIX, &[id.0]);
-    snapshot.get(&key).await?.map(|value| decode(&key, &value)).transpose()
+    of_job(snapshot, PROGRESS_PREFIX, id).await
 }
 
 /// What is asked of a job.
 pub async fn wish(snapshot: &Snapshot, id: JobId) -> Result<Option<Wish>> {
-    let key = id_key(WISH_PREFIX, &[id.0]);
+    of_job(snapshot, WISH_PREFIX, id).await
+}
+
+/// How many rows a second a job may do; 0 for any number.
+pub async fn limit(snapshot: &Snapshot, id: JobId) -> Result<u64> {
+    Ok(of_job(snapshot, LIMIT_PREFIX, id).await?.unwrap_or_default())
+}
+
+/// What other servers do for a job.
+pub async fn shares(snapshot: &Snapshot, id: JobId) -> Result<Shares> {
+    Ok(of_job(snapshot, SHARES_PREFIX, id).await?.unwrap_or_default())
+}
+
+async fn of_job<T: DeserializeOwned>(snapshot: &Snapshot, prefix: &[u8], id: JobId) -> Result<Option<T>> {
+    let key = id_key(prefix, &[id.0]);
     snapshot.get(&key).await?.map(|value| decode(&key, &value)).transpose()
 }
 

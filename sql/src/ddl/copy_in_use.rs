@@ -137,7 +137,7 @@ impl Follower {
         }
         let ids = new.ids_beside(&self.copy.old);
         for table in new.physical_tables().filter(|table| ids.contains(&table.id)) {
-            backfill::fill(&Arc::new(table.clone()), &indexes, progress, ctx).await?;
+            backfill::fill(self.claim.id, &Arc::new(table.clone()), &indexes, progress, ctx).await?;
         }
         Ok(())
     }
@@ -212,7 +212,7 @@ impl Follower {
             }
             self.rows += done.rows as i64;
             self.last_auto_id = self.last_auto_id.max(done.last_auto_id);
-            progress.add_rows(done.rows);
+            progress.pace(done.rows).await;
             if let Some(pair) = files.add(done.chunk).await? {
                 return self.meets(&pair);
             }

@@ -32,14 +32,21 @@ impl Parser<'_> {
             self.expect_kw("TABLE")?;
             return Ok(Statement::Admin(Admin::Check { tables: self.object_names()?, index: None }));
         }
-        let verb = match self.eat_any(&["CANCEL", "PAUSE", "RESUME"]) {
-            Some("CANCEL") => JobVerb::Cancel,
-            Some("PAUSE") => JobVerb::Pause,
-            Some(_) => JobVerb::Resume,
-            None => return Err(self.error()),
+        let Some(verb) = self.eat_any(&["CANCEL", "PAUSE", "RESUME", "ALTER"]) else {
+            return Err(self.error());
         };
         self.expect_kws(&["DDL", "JOBS"])?;
         let ids = self.comma_list(|parser| parser.unsigned())?;
+        let verb = match verb {
+            "CANCEL" => JobVerb::Cancel,
+            "PAUSE" => JobVerb::Pause,
+            "RESUME" => JobVerb::Resume,
+            _ => {
+                self.expect_kw("MAX_ROWS_PER_SECOND")?;
+                self.eat(Tok::Eq);
+                JobVerb::Limit(self.unsigned()?)
+            }
+        };
         Ok(Statement::Admin(Admin::Jobs { verb, ids }))
     }
 }

@@ -4,16 +4,16 @@ use super::*;
 
 /// A line of ADMIN SHOW DDL JOBS.
 #[derive(Debug, Clone)]
-struct Job {
-    id: u64,
+pub struct Job {
+    pub id: u64,
     table: String,
     schema_state: String,
-    rows: u64,
+    pub rows: u64,
     state: String,
     percent: Option<u64>,
 }
 
-async fn jobs(conn: &mut Conn, filter: &str) -> Result<Vec<Job>> {
+pub async fn jobs(conn: &mut Conn, filter: &str) -> Result<Vec<Job>> {
     let rows: Vec<mysql_async::Row> = conn.query(format!("ADMIN SHOW DDL JOBS WHERE {filter}")).await?;
     let job = |row: &mysql_async::Row| {
         let lacks = || format!("a column is missing: {row:?}");
@@ -34,7 +34,7 @@ async fn running_job(conn: &mut Conn) -> Result<Option<Job>> {
 }
 
 /// The job of an ALTER that was sent a moment ago.
-async fn new_job(conn: &mut Conn) -> Result<Job> {
+pub async fn new_job(conn: &mut Conn) -> Result<Job> {
     let begun = Instant::now();
     loop {
         if let Some(job) = running_job(conn).await? {

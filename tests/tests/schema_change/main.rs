@@ -1,5 +1,6 @@
 //! Schema changes while others write: no row is lost, and no index misses one.
 
+mod backfill;
 mod jobs;
 
 use std::sync::Arc;

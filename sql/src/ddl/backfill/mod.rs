@@ -10,12 +10,13 @@
 //! every key written since S within the files' ranges, and at the rows that its versions name.
 //!
 //! Large tables are filled in piece by piece, and another server goes on with those that are left: for unique indexes at the same S
-//! ([`Progress::anchored`]), for others at any.
+//! ([`Progress::anchored`]), for others at any. The other SQL servers take [`shares`] of large pieces.
 
 pub mod check;
 pub mod pieces;
 mod rows;
 mod scan;
+pub mod shares;
 
 use std::sync::Arc;
 
@@ -30,6 +31,7 @@ use self::scan::{COMMON_LEN, Entries};
 use crate::bulk::files::{self, Taken};
 use crate::bulk::sort::{Chunk, Merge, Sorted};
 use crate::bulk::{MEMORY_BYTES_MAX, Pace, blocking, spill};
+use crate::catalog::job::{Filled, JobId};
 use crate::catalog::model::{IndexId, IndexInfo, TableInfo};
 use crate::context::StatementContext;
 use crate::ddl::job::progress::Progress;
@@ -58,6 +60,7 @@ async fn is_small(table: &TableInfo, client: &Client) -> Result<bool> {
 /// Writes the entries of all rows that `progress` does not have as finished. Everybody must write to the indexes by now. What it
 /// answers is to be settled once all transactions have ended that use the table since before then.
 pub async fn fill(
+    job: JobId,
     table: &Arc<TableInfo>,
     indexes: &[IndexId],
     progress: &Progress,
@@ -66,15 +69,16 @@ pub async fn fill(
     if is_small(table, &ctx.client).await? {
         return rows::fill(table, indexes, progress, ctx).await.map(|()| None);
     }
-    let find = |id: &IndexId| table.indexes.iter().find(|info| info.id == *id).cloned();
-    let indexes: Vec<_> = indexes.iter().filter_map(find).collect();
+    let indexes = indexes_of(table, indexes);
     let all = row::row_range(table.id);
     let mut pieces = Pieces::new(all.clone(), progress, &ctx.client);
     if !indexes.iter().any(|index| index.unique) {
+        // Nothing has to be checked between their pieces.
+        pieces.begin_small();
         while let Some(piece) = pieces.next().await? {
             let filling =
                 Filling::begin(table, &indexes, ctx.client.ingest_timestamp().await?, progress, ctx);
-            filling.piece(piece.clone()).await?;
+            filling.shared(job, &piece).await?;
             progress.finish(piece);
         }
         return Ok(None);
@@ -82,8 +86,8 @@ pub async fn fill(
     let ts = progress.anchored(table.id, &ctx.client).await?;
     let filling = Filling::begin(table, &indexes, ts, progress, ctx);
     while let Some(piece) = pieces.next().await? {
-        let Filled { overlapped, entries } = filling.piece(piece.clone()).await?;
-        let is_whole = piece == all;
+        let (Filled { overlapped, entries, .. }, parts) = filling.shared(job, &piece).await?;
+        let is_whole = piece == all && parts == 1;
         progress.finish_with(piece, |anchor| *anchor.entries.entry(table.id.0).or_default() += entries);
         if is_whole {
             return Ok(overlapped.then(|| Unsettled { snapshot: filling.snapshot.clone(), indexes }));
@@ -91,6 +95,10 @@ pub async fn fill(
     }
     filling.check_pieces(all).await?;
     Ok(Some(Unsettled { snapshot: filling.snapshot.clone(), indexes }))
+}
+
+fn indexes_of(table: &TableInfo, ids: &[IndexId]) -> Vec<Arc<IndexInfo>> {
+    ids.iter().filter_map(|id| table.indexes.iter().find(|info| info.id == *id).cloned()).collect()
 }
 
 /// One timestamp's work.
@@ -102,14 +110,6 @@ struct Filling<'a> {
     snapshot: Snapshot,
     progress: &'a Progress,
     ctx: &'a StatementContext,
-}
-
-/// What came of a range of rows, as far as unique indexes go.
-#[derive(Default)]
-struct Filled {
-    /// There were other entries among them.
-    overlapped: bool,
-    entries: u64,
 }
 
 impl<'a> Filling<'a> {
@@ -129,7 +129,9 @@ impl<'a> Filling<'a> {
         let mut filled = Filled::default();
         // Charged until all is taken in.
         let mut held = self.ctx.memory.reserve();
+        let before = self.progress.rows().0;
         let gathered = self.gather(rows, &mut held).await?;
+        filled.rows = self.progress.rows().0 - before;
         for (index, sorted) in self.indexes.iter().zip(gathered) {
             let merge = blocking(move || Merge::new(sorted, COMMON_LEN)).await?;
             let (overlapped, entries) = self.take_in(index, merge).await?;
@@ -181,7 +183,7 @@ impl<'a> Filling<'a> {
                 else => break,
             };
             let Some((rows, chunks)) = chunks else { continue };
-            self.progress.add_rows(rows);
+            self.progress.pace(rows).await;
             held.grow(chunks.iter().map(Chunk::bytes).sum())?;
             all.iter_mut().zip(chunks).for_each(|(all, chunk)| all.push(Sorted::Here(chunk)));
             if held.bytes() > memory_max {

@@ -10,6 +10,8 @@ use crate::ddl::job::progress::Progress;
 
 /// Regions of the first piece: most tables have fewer.
 const REGIONS: usize = 16;
+/// The same where more pieces cost nothing.
+const REGIONS_FEW: usize = 2;
 /// At a time so many regions' rows are gathered and sorted.
 const REGIONS_MAX: usize = 64;
 /// How long a piece is to take, about: so much can be lost.
@@ -28,6 +30,11 @@ impl<'a> Pieces<'a> {
     /// Each piece has to be noted in `progress` before the next one is asked for.
     pub fn new(all: KeyRange, progress: &'a Progress, client: &'a Client) -> Pieces<'a> {
         Pieces { all, progress, client, regions: REGIONS, begun: None }
+    }
+
+    /// The first piece is one that is finished soon.
+    pub fn begin_small(&mut self) {
+        self.regions = REGIONS_FEW;
     }
 
     /// The next one.

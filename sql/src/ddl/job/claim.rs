@@ -16,7 +16,7 @@ const KEPT: Duration = Duration::from_secs(600);
 #[derive(Clone)]
 pub struct Claim {
     client: Client,
-    id: JobId,
+    pub id: JobId,
     server: u64,
 }
 

@@ -26,14 +26,12 @@ pub async fn ask(verb: JobVerb, ids: &[u64], catalog: &Catalog) -> Result<()> {
             txn.rollback().await?;
             return Err(Error::Mysql { code, state: "HY000", message });
         }
-        meta.set_wish(
-            id,
-            match verb {
-                JobVerb::Cancel => Some(Wish::Cancel),
-                JobVerb::Pause => Some(Wish::Pause),
-                JobVerb::Resume => None,
-            },
-        )?;
+        match verb {
+            JobVerb::Cancel => meta.set_wish(id, Some(Wish::Cancel))?,
+            JobVerb::Pause => meta.set_wish(id, Some(Wish::Pause))?,
+            JobVerb::Resume => meta.set_wish(id, None)?,
+            JobVerb::Limit(rows_per_s) => meta.set_limit(id, rows_per_s)?,
+        }
     }
     txn.commit().await?;
     Ok(())
@@ -49,6 +47,7 @@ fn refusal(verb: JobVerb, job: &Job, wish: Option<Wish>) -> Option<(u16, String)
             }
             JobVerb::Pause => "paused",
             JobVerb::Resume => "resumed",
+            JobVerb::Limit(_) => "altered",
         };
         return Some((8260, format!("Job [{id}] can't be {done}: it is finished")));
     }

@@ -15,6 +15,7 @@ use crate::catalog::job::{JobError, JobId, JobProgress, JobState, Stage};
 use crate::catalog::meta::{self, Meta};
 use crate::catalog::model::{Change, TableChange, TableId, TableInfo};
 use crate::contained::contained;
+use crate::ddl::backfill::shares::Helper;
 use crate::{Error, Result};
 
 /// How often a server looks for jobs that nobody has.
@@ -29,6 +30,7 @@ const HISTORY_MAX: usize = 1000;
 /// Works until the server stops.
 pub async fn keep(host: Host, stop: CancellationToken) {
     let (mut tick, mut idle) = (0u32, HashMap::new());
+    let mut helper = Helper::default();
     loop {
         tokio::select! {
             () = stop.cancelled() => return,
@@ -37,6 +39,9 @@ pub async fn keep(host: Host, stop: CancellationToken) {
         tick = tick.wrapping_add(1);
         let turn = async {
             adopt_abandoned(&host, &mut idle).await?;
+            let jobs =
+                changing(&host).into_iter().filter(|(_, change)| change.server != host.catalog.server_id());
+            helper.look(jobs.map(|(_, change)| JobId(change.job as i64)).collect(), &host).await?;
             if tick.is_multiple_of(FORGET_TICKS) && host.catalog.leads().await? {
                 forget(&host).await?;
             }

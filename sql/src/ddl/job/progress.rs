@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use rutile_client::{Client, KeyRange, Timestamp};
@@ -12,6 +13,9 @@ use tokio_util::sync::CancellationToken;
 use crate::Result;
 use crate::catalog::job::{Anchor, JobProgress, Stage as JobStage};
 use crate::catalog::model::TableId;
+
+/// How soon work that is held back learns of another limit.
+const LIMIT_LOOK: Duration = Duration::from_millis(100);
 
 /// Why a job stops.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,6 +45,10 @@ struct Kept {
 pub struct Progress {
     rows_done: AtomicU64,
     rows_estimated: AtomicU64,
+    /// 0 for any number.
+    rows_per_s_max: AtomicU64,
+    /// When rows were let pass last.
+    paced: Mutex<Option<Instant>>,
     kept: Mutex<Kept>,
     /// Versions were kept for it.
     was_anchored: AtomicBool,
@@ -123,6 +131,30 @@ impl Progress {
     /// More rows are done.
     pub fn add_rows(&self, rows: u64) {
         self.rows_done.fetch_add(rows, Ordering::Relaxed);
+    }
+
+    /// From now on so many rows a second at most; 0 for any number.
+    pub fn set_limit(&self, rows_per_s: u64) {
+        self.rows_per_s_max.store(rows_per_s, Ordering::Relaxed);
+    }
+
+    /// Rows a second at most.
+    pub fn limit(&self) -> Option<u64> {
+        Some(self.rows_per_s_max.load(Ordering::Relaxed)).filter(|limit| *limit > 0)
+    }
+
+    /// As [`Progress::add_rows`], no faster than the limit allows. For work that no writer waits for.
+    pub async fn pace(&self, mut rows: u64) {
+        let mut since = self.paced.lock().unwrap_or_else(Instant::now);
+        while let Some(limit) = self.limit().filter(|_| rows > 0 && self.halted().is_none()) {
+            let some = rows.min(((limit as f64 * LIMIT_LOOK.as_secs_f64()) as u64).max(1));
+            since += Duration::from_secs_f64(some as f64 / limit as f64);
+            tokio::time::sleep_until(since.into()).await;
+            self.add_rows(some);
+            rows -= some;
+        }
+        self.add_rows(rows);
+        *self.paced.lock() = Some(Instant::now());
     }
 
     /// Nothing is left to be done between two keys, whatever happens to this server now. One range is worked on at a time.

@@ -55,7 +55,9 @@ pub async fn keep(job: Job, host: Host, progress: Arc<Progress>) {
 }
 
 async fn heed(job: &Job, host: &Host, progress: &Progress) -> Result<()> {
-    match meta::wish(&host.catalog.client().snapshot(Timestamp::MAX), job.id).await? {
+    let newest = host.catalog.client().snapshot(Timestamp::MAX);
+    progress.set_limit(meta::limit(&newest, job.id).await?);
+    match meta::wish(&newest, job.id).await? {
         Some(Wish::Cancel) => progress.halt(Halt::Cancelled),
         Some(Wish::Pause) => progress.halt(Halt::Paused),
         None if progress.halted() == Some(Halt::Paused) => progress.go_on(),

@@ -193,6 +193,7 @@ impl Runner {
         if self.follower.is_none() {
             self.progress.enter(work.stage, rows);
         }
+        self.progress.set_limit(meta::limit(&catalog.client().snapshot(Timestamp::MAX), self.job.id).await?);
         let ctx = self.host.context(&work.settings, &self.progress);
         match work.stage {
             Stage::WriteOnly => {
@@ -202,7 +203,7 @@ impl Runner {
                 let mut unsettled = Vec::new();
                 for table in table.physical_tables() {
                     let table = Arc::new(table.clone());
-                    let filled = backfill::fill(&table, &added, &self.progress, &ctx).await?;
+                    let filled = backfill::fill(self.job.id, &table, &added, &self.progress, &ctx).await?;
                     unsettled.extend(filled.map(|unsettled| (unsettled, table)));
                 }
                 if !unsettled.is_empty() {

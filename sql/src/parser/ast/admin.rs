@@ -289,12 +289,14 @@ pub enum JobVerb {
     Cancel,
     Pause,
     Resume,
+    /// So many rows a second at most; 0 for any number.
+    Limit(u64),
 }
 
 /// `ADMIN …`, but for what it shows.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Admin {
-    /// `CANCEL | PAUSE | RESUME DDL JOBS id, …`
+    /// `CANCEL | PAUSE | RESUME DDL JOBS id, …`, `ALTER DDL JOBS id, … MAX_ROWS_PER_SECOND = n`
     Jobs { verb: JobVerb, ids: Vec<u64> },
     /// `CHECK TABLE table, …`, `CHECK INDEX table index`
     Check { tables: Vec<ObjectName>, index: Option<Ident> },
