@@ -15,7 +15,7 @@ use crate::types::time_parse::DateRules;
 use crate::types::{Charset, Collation, Datum, FieldType, MysqlType, Time, convert};
 
 /// CAST to the call's type.
-pub static CAST: Function = Function::strict("cast", cast).vectorized(cast_vector);
+pub static CAST: Function = Function::strict("cast", cast_whole).vectorized(cast_vector);
 /// CAST to text as written, whose result insists on its collation as a column does.
 pub static CONVERT: Function = Function::strict("convert", cast).vectorized(cast_vector);
 /// To DATETIME with zeros allowed, for functions that read parts of dates.
@@ -32,7 +32,7 @@ pub static COLLATE: Function = Function::strict("collate", cast).vectorized(cast
 
 /// This family's functions. `cast` and `collate` need more than a list of arguments: see the registry's `cast` and `collate`.
 pub static ENTRIES: &[Entry] = &[
-    Entry::custom(Function::strict("cast", cast).vectorized(cast_vector), 1, 1, unresolvable),
+    Entry::custom(Function::strict("cast", cast_whole).vectorized(cast_vector), 1, 1, unresolvable),
     Entry::custom(Function::strict("collate", cast).vectorized(cast_vector), 1, 1, unresolvable),
     Entry::custom(Function::strict("fuzzy_time", fuzzy_time), 1, 1, unresolvable),
     Entry::custom(Function::strict("stored_text_time", stored_text_time), 1, 1, unresolvable),
@@ -71,6 +71,15 @@ fn resolve_using(ctx: &EvalContext, _: &'static Entry, args: Vec<Expr>) -> Resul
     let charset = Charset::from_name(name.as_str().unwrap_or_default())?;
     let to = FieldType::varchar(LENGTH_UNSPECIFIED, charset.default_collation());
     Ok(super::registry::explicit_cast(arg, to))
+}
+
+/// The width of an integer's type is only for showing it: no digit is lost for that.
+fn cast_whole(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+    if scope.arg_type(0).family() != Family::Int || scope.ret().tp != MysqlType::Varchar {
+        return cast(scope, args);
+    }
+    let to = FieldType::varchar(LENGTH_UNSPECIFIED, scope.ret().collation);
+    convert::cast(scope.ctx, &args[0], scope.arg_type(0), &to)
 }
 
 fn cast(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
