@@ -6,7 +6,7 @@
 //! | V1TTL | the key itself | value ‖ expiry (u64 unix seconds, big-endian; 0 = never) |
 //! | V2 | `mce(key)`, keys start with `r` | value \[‖ expiry\] ‖ flags (bit 0: an expiry is there) |
 //!
-//! Which one is meant comes with each request.
+//! Which one is meant comes with each request. Scans and removals of ranges pass over the SQL layer's values.
 
 mod encoding;
 mod store;

@@ -16,6 +16,10 @@ use crate::txn::latch::{LatchGuard, Latches};
 
 /// Scans of more pairs than this leave the async threads.
 const INLINE_SCAN_LIMIT: usize = 512;
+/// Where the SQL layer has its catalog and its tables. Their long values lie among the raw keys of API V1.
+const SQL_RANGES: [(&[u8], &[u8]); 2] = [(b"m", b"n"), (b"t\x80", b"t\x81")];
+/// Raw keys there are removed so many at a time.
+const DELETE_PAGE: usize = 4096;
 
 /// Unix seconds.
 pub type Clock = Arc<dyn Fn() -> u64 + Send + Sync>;
@@ -40,6 +44,13 @@ struct RangeScan {
     limit: usize,
     now_secs: u64,
     skip_cache: bool,
+}
+
+/// An encoded key of the SQL layer, then a timestamp.
+fn is_of_sql(mut key: &[u8]) -> bool {
+    SQL_RANGES.iter().any(|(prefix, _)| key.starts_with(prefix))
+        && rutile_proto::codec::decode_bytes(&mut key).is_ok()
+        && key.len() == size_of::<u64>()
 }
 
 fn system_clock() -> u64 {
@@ -181,16 +192,48 @@ impl RawStore {
         let cf = api.cf(cf)?;
         let (region, _) = self.raft.check(ctx)?;
         let (lower, upper) = api.range(start, end)?;
-        let lower = lower.max(region.start_key.clone());
+        let mut lower = lower.max(region.start_key.clone());
         let upper = match (upper.is_empty(), region.end_key.is_empty()) {
             (true, _) => region.end_key.clone(),
             (false, true) => upper,
             (false, false) => upper.min(region.end_key.clone()),
         };
-        if !upper.is_empty() && lower >= upper {
+        let cut = |bound| {
+            if upper.is_empty() {
+                Bytes::from_static(bound)
+            } else {
+                upper.clone().min(Bytes::from_static(bound))
+            }
+        };
+        let mut modifies = Vec::new();
+        for (start, end) in SQL_RANGES {
+            let (start, end) = (cut(start).max(lower.clone()), cut(end));
+            if cf == Cf::Default && start < end {
+                modifies
+                    .extend((lower < start).then(|| Modify::DeleteRange(cf, lower.clone(), start.clone())));
+                self.delete_each(ctx, start, end.clone()).await?;
+                lower = end;
+            }
+        }
+        modifies.extend((upper.is_empty() || lower < upper).then(|| Modify::DeleteRange(cf, lower, upper)));
+        if modifies.is_empty() {
             return Ok(());
         }
-        Ok(self.raft.write(ctx, WriteData::new(vec![Modify::DeleteRange(cf, lower, upper)])).await?)
+        Ok(self.raft.write(ctx, WriteData::new(modifies)).await?)
+    }
+
+    /// Removes what a scan finds.
+    async fn delete_each(&self, ctx: &Context, mut start: Bytes, end: Bytes) -> Result<()> {
+        // Expired keys, too.
+        let ctx = Context { api_version: kvrpcpb::ApiVersion::V1.into(), ..ctx.clone() };
+        loop {
+            let found =
+                self.scan_ranges(&ctx, "", &[(start, end.clone())], (false, true), DELETE_PAGE).await?;
+            let keys: Vec<Bytes> = found.into_iter().map(|pair| pair.key).collect();
+            let Some(last) = keys.last() else { return Ok(()) };
+            start = [last, &[0][..]].concat().into();
+            self.delete(&ctx, "", &keys, false).await?;
+        }
     }
 
     /// Pairs of `[start, end)`, forward; or, in reverse, of `[end, start)` from the largest key on.
@@ -341,9 +384,10 @@ impl RangeScan {
         let mut valid = if self.reverse { cursor.seek_to_last()? } else { cursor.seek_to_first()? };
         let mut count = 0;
         while valid && count < self.limit {
-            let stored = Bytes::copy_from_slice(cursor.value());
-            let value = self.api.decode(stored)?;
-            if !value.is_expired(self.now_secs) {
+            if !(self.cf == Cf::Default && is_of_sql(cursor.key()))
+                && let value = self.api.decode(Bytes::copy_from_slice(cursor.value()))?
+                && !value.is_expired(self.now_secs)
+            {
                 let key = self.api.user_key(cursor.key())?;
                 found(key, if self.key_only { Bytes::new() } else { value.value });
                 count += 1;

@@ -112,3 +112,18 @@ async fn scans_and_checksums() {
     let (rest, ..) = raw.checksum(&whole(vec![range("b", "")])).await.unwrap();
     assert_eq!(all, one ^ rest);
 }
+
+#[tokio::test]
+async fn ranges_pass_over_the_values_of_tables() {
+    let ((raw, _), v1) = (store(), ctx(ApiVersion::V1));
+    let theirs = [&b"mtable"[..], b"t\x80row"]
+        .map(|key| Bytes::from([rutile_proto::codec::encoded_bytes(key), vec![7; 8]].concat()));
+    let all = ["a", "m", "mine", "n", "z"].map(b).into_iter().chain(theirs.clone());
+    raw.put(&v1, "", all.map(|key| (key, b("v"), 0)), false).await.unwrap();
+    let everything = RawScanRequest { limit: 10, ..Default::default() };
+    raw.delete_range(&v1, "", b"ma", b"mz").await.unwrap();
+    assert_eq!(keys(&raw.scan(&everything).await.unwrap()), ["a", "m", "n", "z"]);
+    raw.delete_range(&v1, "", b"", b"").await.unwrap();
+    assert!(raw.scan(&everything).await.unwrap().is_empty());
+    assert_eq!(raw.batch_get(&v1, "", &theirs).await.unwrap().len(), 2);
+}
