@@ -36,6 +36,8 @@ const ASYNC_COMMIT_KEYS_MAX: usize = 256;
 const ASYNC_COMMIT_KEY_BYTES_MAX: usize = 4 << 10;
 /// Keys and values of one prewrite or commit request.
 const BATCH_SIZE_BYTES_MAX: usize = 1 << 20;
+/// Of the only one, which saves the second phase: the INSERTs of a dump fit.
+const ONE_PHASE_BYTES_MAX: usize = 2 << 20;
 /// Prewrite requests under way at a time: stores hold what they are sent until it is written.
 const PARALLEL_BATCHES: usize = 8;
 const TTL_MS_MIN: u64 = 3_000;
@@ -247,6 +249,10 @@ impl Committer {
     ) -> Result<Vec<(Arc<Region>, Vec<usize>)>> {
         let pd_key = |i: &usize, out: &mut Vec<u8>| codec::encode_bytes(out, &self.items[*i].key);
         let groups = self.core.cluster.group_by_region(items, pd_key, backoff).await?;
+        if groups.len() == 1 && self.items.iter().map(Item::size_bytes).sum::<usize>() <= ONE_PHASE_BYTES_MAX
+        {
+            return Ok(groups);
+        }
         let mut batches = Vec::with_capacity(groups.len());
         for (region, items) in groups {
             let mut batch = Vec::with_capacity(items.len());
@@ -284,6 +290,7 @@ impl Committer {
         }
         let mut is_retry = false;
         let mut waits = Backoff::new(self.lock_wait_ms);
+        let deadline = Instant::now() + std::time::Duration::from_millis(self.lock_wait_ms);
         loop {
             let retry = is_retry || backoff.maybe_executed();
             let adjust = |context: &mut Context| {
@@ -299,6 +306,7 @@ impl Committer {
             if answer.errors.is_empty() {
                 return Ok(Some(self.prewritten(&answer, items, one_pc)));
             }
+            waits.end_at(deadline);
             Box::pin(self.on_prewrite_errors(answer.errors, backoff, &mut waits)).await?;
             request.lock_ttl = self.lock_ttl_ms();
             is_retry = true;
