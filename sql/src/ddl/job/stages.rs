@@ -32,7 +32,9 @@ pub fn next(work: &Work) -> Stage {
     while let Some(stage) = later.next() {
         let Some(after) = later.peek() else { break };
         let there = definition(work, stage);
-        if has_work(work, stage) || there != now && there != definition(work, *after) {
+        // Nobody may write to the new rows while a server still reads the old ones.
+        let swaps = work.anew && stage == Stage::Judged;
+        if swaps || has_work(work, stage) || there != now && there != definition(work, *after) {
             return stage;
         }
     }

@@ -103,11 +103,12 @@ fn garbage(work: &Work, end: Stage) -> Vec<Change> {
 }
 
 /// What others may do with the table in a stage.
-fn access(work: &Work, stage: Stage) -> Access {
+pub fn access(work: &Work, stage: Stage) -> Access {
     match stage {
         Stage::Frozen => Access::Read,
         // The target takes the place of the old table, and may have to give it back.
-        Stage::Judged if work.anew => Access::None,
+        Stage::Judged if work.anew && stages::has_work(work, stage) => Access::None,
+        Stage::Judged if work.anew => Access::Read,
         _ => Access::All,
     }
 }

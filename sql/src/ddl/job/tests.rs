@@ -59,6 +59,14 @@ fn transactions_are_as_old_as_the_definitions_they_use() {
     assert_eq!(usage.oldest(&schema(9)), 9);
 }
 
+/// A server that is one version behind reads the old rows, and would miss what is written to the new ones.
+#[test]
+fn nobody_writes_to_a_copy_before_all_know_it() {
+    let work =
+        Work { stage: Stage::Frozen, ..work("CREATE TABLE t (a BIGINT)", "ALTER TABLE t MODIFY a INT") };
+    assert_eq!(super::step::access(&work, stages::next(&work)), crate::catalog::model::Access::Read);
+}
+
 /// All stages, the first being what was.
 fn way(mut work: Work) -> Vec<(Stage, TableInfo)> {
     let mut way = vec![(work.stage, definition(&work, work.stage))];
