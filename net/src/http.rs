@@ -1,0 +1,53 @@
+//! Calls of the HTTP interfaces of other processes.
+
+use std::time::Duration;
+
+use axum::body::{Body, to_bytes};
+use axum::http::{Request, header};
+use hyper_util::rt::TokioIo;
+use serde_json::Value;
+
+use crate::dial::{bare, connect, root_cause};
+
+const TIMEOUT: Duration = Duration::from_secs(10);
+const ANSWER_BYTES_MAX: usize = 1 << 30;
+
+/// Why there is no answer.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// It may or may not have been heard.
+    #[error("{address}: {reason}")]
+    Unreachable { address: String, reason: String },
+    /// In the other's words.
+    #[error("{0}")]
+    Refused(String),
+}
+
+/// One request on a connection of its own. An answer that is no JSON comes as a string.
+pub async fn call(address: &str, method: &str, path: &str, body: Option<&Value>) -> Result<Value, Error> {
+    let address = bare(address);
+    let asked = async {
+        let stream = TokioIo::new(connect(address, b"http/1.1").await?);
+        let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await?;
+        tokio::spawn(connection);
+        let request = Request::builder()
+            .method(method)
+            .uri(path)
+            .header(header::HOST, address)
+            .header(header::CONTENT_TYPE, "application/json");
+        let (head, body) = sender
+            .send_request(request.body(body.map(Value::to_string).unwrap_or_default())?)
+            .await?
+            .into_parts();
+        Ok::<_, axum::BoxError>((head.status, to_bytes(Body::new(body), ANSWER_BYTES_MAX).await?))
+    };
+    let answer = tokio::time::timeout(TIMEOUT, asked).await.unwrap_or_else(|_| Err("no answer".into()));
+    let (status, body) = answer
+        .map_err(|error| Error::Unreachable { address: address.to_owned(), reason: root_cause(&*error) })?;
+    let text = String::from_utf8_lossy(&body);
+    let value: Value = serde_json::from_str(&text).unwrap_or_else(|_| Value::from(&*text));
+    match status.is_success() {
+        true => Ok(value),
+        false => Err(Error::Refused(value["error"].as_str().unwrap_or(text.trim_end()).to_owned())),
+    }
+}

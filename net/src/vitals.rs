@@ -1,0 +1,59 @@
+//! What a process tells of its own conditions.
+
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use axum::routing::get;
+use axum::{Json, Router};
+use rutile_proto::release::Release;
+use serde::{Deserialize, Serialize};
+
+use crate::tls;
+
+/// Clock, limits, release and certificate of a process.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Vitals {
+    pub now_ms: u64,
+    pub release: String,
+    pub open_files_max: Option<u64>,
+    /// Seconds since 1970; none without a certificate.
+    pub certificate_expires_s: Option<u64>,
+}
+
+impl Vitals {
+    /// Where they are served.
+    pub const PATH: &str = "/vitals";
+
+    /// Of this process, now.
+    #[must_use]
+    pub fn own() -> Vitals {
+        let limits = std::fs::read_to_string("/proc/self/limits").unwrap_or_default();
+        let files = limits.lines().find_map(|line| line.strip_prefix("Max open files"));
+        Vitals {
+            now_ms: now_ms(),
+            release: Release::own().to_string(),
+            open_files_max: files.and_then(|line| line.split_whitespace().next()?.parse().ok()),
+            certificate_expires_s: tls::identity().map(|identity| identity.expires_s),
+        }
+    }
+
+    /// Serves them.
+    pub fn router() -> Router {
+        Router::new().route(Vitals::PATH, get(async || Json(Vitals::own())))
+    }
+
+    /// What every process adds to its `/metrics`.
+    #[must_use]
+    pub fn metrics() -> String {
+        let name = "rutile_certificate_expiry_timestamp_seconds";
+        tls::identity()
+            .map(|identity| format!("# TYPE {name} gauge\n{name} {}\n", identity.expires_s))
+            .unwrap_or_default()
+    }
+}
+
+/// This machine's clock: milliseconds since 1970.
+#[must_use]
+pub fn now_ms() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64
+}

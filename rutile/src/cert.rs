@@ -1,0 +1,114 @@
+//! `rutile cert`: an authority, and what it signs.
+
+use std::fs::Permissions;
+use std::io::Write;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::time::{Duration, SystemTime};
+
+use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
+use rcgen::{
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose,
+};
+use rutile_net::Role;
+use rutile_net::tls::{self, AUTHORITY_FILE, CERTIFICATE_FILE, KEY_FILE};
+
+use crate::cli::{CertCommand, IssueArgs};
+use crate::error::{Error, Result};
+
+const AUTHORITY_KEY_FILE: &str = "ca.key";
+/// Certificates begin so much earlier: clocks differ.
+const LEEWAY: Duration = Duration::from_secs(3600);
+const SECRET: u32 = 0o600;
+const PUBLIC: u32 = 0o644;
+
+type Made<T = ()> = std::result::Result<T, Box<dyn std::error::Error>>;
+
+/// Runs the command.
+pub fn run(command: &CertCommand) -> Result<()> {
+    let made = match command {
+        CertCommand::Ca { dir, days } => make_authority(dir, *days),
+        CertCommand::Node { issue: args, hosts } => issue(args, Role::Node, hosts),
+        CertCommand::Admin(args) => issue(args, Role::Admin, &[]),
+        CertCommand::Client(args) => issue(args, Role::Client, &[]),
+    };
+    made.map_err(|error| Error::Ctl(error.to_string()))
+}
+
+fn params(name: &str, hosts: &[String], days: u16) -> Made<CertificateParams> {
+    let mut params = CertificateParams::new(hosts)?;
+    params.distinguished_name = DistinguishedName::new();
+    params.distinguished_name.push(DnType::CommonName, name);
+    params.not_before = (SystemTime::now() - LEEWAY).into();
+    params.not_after = (SystemTime::now() + Duration::from_hours(24 * u64::from(days))).into();
+    Ok(params)
+}
+
+/// Its name follows from its key, so that two can be trusted side by side.
+fn authority(key: &KeyPair, days: u16) -> Made<CertificateParams> {
+    let mut params =
+        params(&format!("Rutile authority {}", hex::encode(&key.public_key_raw()[1..5])), &[], days)?;
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
+    Ok(params)
+}
+
+fn make_authority(dir: &Path, days: u16) -> Made {
+    if dir.join(AUTHORITY_KEY_FILE).exists() {
+        return Err(format!("{} has an authority already; name another folder", dir.display()).into());
+    }
+    let key = KeyPair::generate()?;
+    write(dir, AUTHORITY_FILE, &authority(&key, days)?.self_signed(&key)?.pem(), PUBLIC)?;
+    write(dir, AUTHORITY_KEY_FILE, &key.serialize_pem(), SECRET)?;
+    say!(
+        "{}: an authority for {days} days. Whoever has its {AUTHORITY_KEY_FILE} has the cluster.",
+        dir.display()
+    );
+    Ok(())
+}
+
+fn issue(IssueArgs { dir, ca, days }: &IssueArgs, role: Role, hosts: &[String]) -> Made {
+    let is_host = |host: &&String| {
+        host.parse::<std::net::IpAddr>().is_ok()
+            || host.chars().all(|c| c.is_ascii_alphanumeric() || "-_.*".contains(c))
+    };
+    if let Some(bad) = hosts.iter().find(|host| !is_host(host)) {
+        return Err(
+            format!("\"{bad}\" is no host: give names and addresses one by one, without ports").into()
+        );
+    }
+    let read = |name| {
+        std::fs::read_to_string(ca.join(name)).map_err(|error| {
+            format!("{}: {error}; make it with `rutile cert ca`, or correct --ca", ca.join(name).display())
+        })
+    };
+    let (trusted, signer) = (read(AUTHORITY_FILE)?, KeyPair::from_pem(&read(AUTHORITY_KEY_FILE)?)?);
+    let mut params = params(&dir.file_name().unwrap_or("rutile".as_ref()).to_string_lossy(), hosts, *days)?;
+    params.distinguished_name.push(DnType::OrganizationalUnitName, role.unit());
+    params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+    params.extended_key_usages =
+        if role == Role::Node { vec![ServerAuth, ClientAuth] } else { vec![ClientAuth] };
+    params.use_authority_key_identifier_extension = true;
+    let key = KeyPair::generate()?;
+    let certificate = params.signed_by(&key, &Issuer::new(authority(&signer, 0)?, signer))?;
+    write(dir, AUTHORITY_FILE, &trusted, PUBLIC)?;
+    write(dir, KEY_FILE, &key.serialize_pem(), SECRET)?;
+    write(dir, CERTIFICATE_FILE, &certificate.pem(), PUBLIC)?;
+    say!("{}: a {} certificate for {days} days.", dir.display(), role.unit());
+    // Such as of an authority that was not made here, or has ended.
+    if let Err(error) = tls::install(dir) {
+        eprintln!("rutile: warning: {error}");
+    }
+    Ok(())
+}
+
+/// In one step: a running process may look at any time.
+fn write(dir: &Path, name: &str, text: &str, mode: u32) -> Made {
+    let written = || {
+        std::fs::create_dir_all(dir)?;
+        let mut file = tempfile::Builder::new().permissions(Permissions::from_mode(mode)).tempfile_in(dir)?;
+        file.write_all(text.as_bytes())?;
+        file.persist(dir.join(name))?.sync_all()
+    };
+    Ok(written().map_err(|error| format!("{}: {error}", dir.join(name).display()))?)
+}
