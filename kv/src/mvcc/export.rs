@@ -1,0 +1,135 @@
+//! Versions of a range as a sorted file, for backups.
+
+use rutile_expr::background;
+use rutile_proto::codec;
+use rutile_proto::export::Writer;
+use rutile_proto::kvrpcpb::export_request::Content;
+use rutile_proto::kvrpcpb::{CommandPri, ExportRequest, ExportResponse};
+
+use super::changes::{check_locks, leave_key, on_key};
+use super::key::{append_ts, split_ts};
+use super::write::{WriteRef, WriteType};
+use super::{Error, ReadOptions, Result};
+use crate::engine::{Cf, IterOptions};
+use crate::raftstore::{RegionIterator, RegionSnapshot};
+
+const READ_BYTES_MAX: u64 = 32 << 20;
+/// Some milliseconds of work.
+const KEYS_BETWEEN_RESTS: u64 = 8192;
+
+struct Export<'a> {
+    request: &'a ExportRequest,
+    writes: RegionIterator,
+    values: RegionIterator,
+    /// The key at hand, in request form.
+    key: Vec<u8>,
+    file: Writer,
+    answer: ExportResponse,
+}
+
+/// Answers a request for `[lower, upper)` (PD form, within the region). `changed`: no other keys need be looked at.
+pub fn export(
+    snapshot: &RegionSnapshot,
+    (lower, upper): (&[u8], &[u8]),
+    changed: Option<Vec<Vec<u8>>>,
+    options: &ReadOptions,
+    request: &ExportRequest,
+) -> Result<ExportResponse> {
+    let bounds =
+        || IterOptions { lower: lower.to_vec(), upper: upper.to_vec(), prefix_seek: false, skip_cache: true };
+    check_locks(snapshot, bounds(), options)?;
+    let (writes, values) = (snapshot.iter(Cf::Write, bounds()), snapshot.iter(Cf::Default, bounds()));
+    let mut export = Export {
+        request,
+        writes,
+        values,
+        key: Vec::new(),
+        file: Writer::default(),
+        answer: ExportResponse::default(),
+    };
+    let gives_way = request.context.as_ref().is_some_and(|context| context.priority() == CommandPri::Low);
+    let (mut changed, mut encoded) = (changed.map(Vec::into_iter), Vec::new());
+    export.writes.seek_to_first()?;
+    for count in 1u64.. {
+        match changed.as_mut().map(Iterator::next) {
+            Some(Some(key)) => {
+                export.writes.seek(&key)?;
+                encoded = key;
+            }
+            None if export.writes.valid() => split_ts(export.writes.key())?.0.clone_into(&mut encoded),
+            _ => {
+                upper.clone_into(&mut encoded);
+                break;
+            }
+        }
+        if export.answer.read_bytes > request.max_bytes.min(READ_BYTES_MAX) {
+            break;
+        }
+        export.add(&encoded)?;
+        leave_key(&mut export.writes, &encoded)?;
+        if gives_way && count.is_multiple_of(KEYS_BETWEEN_RESTS) {
+            background::rest();
+        }
+    }
+    Ok(ExportResponse {
+        file: export.file.finish(),
+        end_key: codec::decode_bytes_exact(&encoded)?.into(),
+        ..export.answer
+    })
+}
+
+impl Export<'_> {
+    /// The cursor is on the newest version of the key.
+    fn add(&mut self, encoded: &[u8]) -> Result<()> {
+        let (request, content) = (self.request, self.request.content());
+        self.key.clear();
+        codec::decode_bytes_into(&mut &*encoded, &mut self.key)?;
+        self.answer.read_bytes += self.key.len() as u64;
+        while on_key(&self.writes, encoded) {
+            let (commit_ts, write) = (split_ts(self.writes.key())?.1, WriteRef::parse(self.writes.value())?);
+            if commit_ts.0 <= request.version
+                && matches!(write.write_type, WriteType::Put | WriteType::Delete)
+            {
+                let is_new = commit_ts.0 > request.since;
+                if content == Content::History && !is_new && !request.whole {
+                    break;
+                }
+                let value = value_of(&write, encoded, &mut self.values)?;
+                self.answer.read_bytes += value.map_or(0, <[u8]>::len) as u64;
+                if content != Content::Checksum && (is_new || request.whole && value.is_some()) {
+                    self.file.add(&self.key, commit_ts, value);
+                }
+                if let Some(value) = value.filter(|_| content != Content::History) {
+                    let mut digest = crc64fast::Digest::new();
+                    digest.write(self.key.get(request.unsummed_len as usize..).unwrap_or_default());
+                    digest.write(value);
+                    self.answer.checksum = self.answer.checksum.wrapping_add(digest.sum64());
+                    self.answer.pairs += 1;
+                }
+                if content != Content::History || !is_new {
+                    break;
+                }
+            }
+            self.writes.next()?;
+        }
+        Ok(())
+    }
+}
+
+fn value_of<'a>(
+    write: &WriteRef<'a>,
+    encoded: &[u8],
+    values: &'a mut RegionIterator,
+) -> Result<Option<&'a [u8]>> {
+    if write.write_type == WriteType::Delete {
+        return Ok(None);
+    }
+    if write.short_value.is_some() {
+        return Ok(write.short_value);
+    }
+    let key = append_ts(encoded, write.start_ts);
+    // Mostly it is the next one.
+    let is_found =
+        values.valid() && values.next()? && values.key() == key || values.seek(&key)? && values.key() == key;
+    if is_found { Ok(Some(values.value())) } else { Err(Error::ValueMissing { start_ts: write.start_ts }) }
+}

@@ -1,0 +1,92 @@
+//! The sorted files of backups: versions by ascending key and, of one key, the newest first; packed by zstd.
+//!
+//! A version: bytes in common with the key before it | length of the rest | rest | commit timestamp XOR the one before | 0 for a removal, else
+//! length of the value + 1 | value. Numbers are protobuf's varints.
+
+use std::io::{Error, Result};
+
+use bytes::Bytes;
+use prost::encoding::{decode_varint, encode_varint};
+
+use crate::ids::Timestamp;
+
+/// Packs about as fast as stores read.
+const LEVEL: i32 = 1;
+
+/// What a key became.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Version {
+    pub key: Bytes,
+    pub commit_ts: Timestamp,
+    /// `None`: it was removed.
+    pub value: Option<Bytes>,
+}
+
+/// A file that is being made.
+#[derive(Default)]
+pub struct Writer {
+    data: Vec<u8>,
+    key: Vec<u8>,
+    ts: u64,
+}
+
+impl Writer {
+    /// The next version.
+    pub fn add(&mut self, key: &[u8], commit_ts: Timestamp, value: Option<&[u8]>) {
+        let common = self.key.iter().zip(key).take_while(|(a, b)| a == b).count();
+        encode_varint(common as u64, &mut self.data);
+        encode_varint((key.len() - common) as u64, &mut self.data);
+        self.data.extend_from_slice(&key[common..]);
+        encode_varint(commit_ts.0 ^ std::mem::replace(&mut self.ts, commit_ts.0), &mut self.data);
+        encode_varint(value.map_or(0, |value| value.len() as u64 + 1), &mut self.data);
+        self.data.extend_from_slice(value.unwrap_or_default());
+        key.clone_into(&mut self.key);
+    }
+
+    /// The file; empty if it has no version.
+    #[must_use]
+    pub fn finish(self) -> Bytes {
+        if self.data.is_empty() {
+            return Bytes::new();
+        }
+        zstd::bulk::compress(&self.data, LEVEL).expect("memory is packed into memory").into()
+    }
+}
+
+/// All versions of a file.
+pub fn read(file: &[u8]) -> Result<Vec<Version>> {
+    fn take(data: &mut Bytes, len: u64) -> Result<Bytes> {
+        let fits = len <= data.len() as u64;
+        fits.then(|| data.split_to(len as usize)).ok_or_else(|| Error::other("a version is cut short"))
+    }
+    let mut data = if file.is_empty() { Bytes::new() } else { zstd::decode_all(file)?.into() };
+    let (mut versions, mut key, mut ts) = (Vec::new(), Vec::new(), 0);
+    while !data.is_empty() {
+        key.truncate(decode_varint(&mut data)? as usize);
+        let rest = decode_varint(&mut data)?;
+        key.extend_from_slice(&take(&mut data, rest)?);
+        ts ^= decode_varint(&mut data)?;
+        let value = decode_varint(&mut data)?.checked_sub(1).map(|len| take(&mut data, len)).transpose()?;
+        versions.push(Version { key: Bytes::copy_from_slice(&key), commit_ts: Timestamp(ts), value });
+    }
+    Ok(versions)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn what_is_written_is_read(all in prop::collection::vec(("[ab]{0,6}", any::<u64>(), any::<Option<Vec<u8>>>()), 0..20)) {
+            let (mut writer, mut wanted) = (Writer::default(), Vec::new());
+            for (key, ts, value) in all {
+                writer.add(key.as_bytes(), Timestamp(ts), value.as_deref());
+                wanted.push(Version { key: key.into(), commit_ts: Timestamp(ts), value: value.map(Bytes::from) });
+            }
+            prop_assert_eq!(read(&writer.finish()).unwrap(), wanted);
+        }
+    }
+}

@@ -1,0 +1,167 @@
+//! `rutile backup` and `rutile restore`: the statements, with their progress shown.
+
+use std::io::IsTerminal;
+use std::time::Duration;
+
+use mysql_async::OptsBuilder;
+use mysql_async::prelude::Queryable;
+
+use crate::cli::{BackupArgs, BackupCommand, RestoreArgs, TransferArgs};
+use crate::config::PlaygroundConfig;
+use crate::error::{Error, Result};
+use crate::playground::Playground;
+use crate::remote::{Server, literal, quoted, secret_in};
+use crate::signals::StopSignals;
+
+/// `rutile backup`.
+pub async fn back_up(args: &BackupArgs) -> Result<()> {
+    match &args.command {
+        Some(BackupCommand::Verify { place, transfer }) => return verify(place, transfer).await,
+        Some(BackupCommand::Stop { place, server }) => {
+            let mut conn = Server::of(server)?.connect("").await?;
+            conn.query_drop(format!("BACKUP STOP {}", literal(place))).await?;
+            say!(
+                "{}",
+                if conn.affected_rows() > 0 {
+                    "The continuous backup has ended."
+                } else {
+                    "No continuous backup goes there."
+                }
+            );
+            return Ok(());
+        }
+        None => {}
+    }
+    let kind = if args.continuous {
+        "CONTINUOUS"
+    } else if args.incremental {
+        "INCREMENTAL"
+    } else {
+        ""
+    };
+    let keep = args.keep_versions.map(|hours| format!("KEEP_VERSIONS = {hours} HOUR")).unwrap_or_default();
+    let place = literal(args.place.as_deref().unwrap_or_default());
+    let statement =
+        format!("BACKUP {} TO {place} {kind} {keep} {}", scope(&args.transfer), options(&args.transfer)?);
+    run(&Server::of(&args.server)?, &statement, "Backed up").await.map(drop)
+}
+
+/// `rutile restore`.
+pub async fn restore(args: &RestoreArgs) -> Result<()> {
+    let renamed = args.renamed.as_ref().map(|name| format!("AS {}", dotted(name))).unwrap_or_default();
+    let as_of =
+        args.as_of.as_ref().map(|time| format!("AS OF TIMESTAMP {}", literal(time))).unwrap_or_default();
+    let statement = format!(
+        "RESTORE {} {renamed} FROM {} {as_of} {}",
+        scope(&args.transfer),
+        literal(&args.place),
+        options(&args.transfer)?
+    );
+    run(&Server::of(&args.server)?, &statement, "Restored").await.map(drop)
+}
+
+fn dotted(name: &str) -> String {
+    name.splitn(2, '.').map(quoted).collect::<Vec<_>>().join(".")
+}
+
+fn scope(args: &TransferArgs) -> String {
+    let list = |names: &[String], each: fn(&str) -> String| {
+        names.iter().map(|name| each(name)).collect::<Vec<_>>().join(", ")
+    };
+    match (&args.database[..], &args.table[..]) {
+        ([], []) => "DATABASE *".to_owned(),
+        (databases, []) => format!("DATABASE {}", list(databases, quoted)),
+        (_, tables) => format!("TABLE {}", list(tables, dotted)),
+    }
+}
+
+fn options(args: &TransferArgs) -> Result<String> {
+    let password = args.encryption_password_file.as_deref().map(secret_in).transpose()?;
+    let given = [
+        args.rate_limit.map(|rate| format!("RATE_LIMIT = {rate} MB/SECOND")),
+        args.jobs.map(|jobs| format!("CONCURRENCY = {jobs}")),
+        password.map(|password| format!("ENCRYPTION_PASSWORD = {}", literal(&password))),
+    ];
+    Ok(given.into_iter().flatten().collect::<Vec<_>>().join(" "))
+}
+
+/// Says what was done; answers whether there is a checksum of it.
+async fn run(server: &Server, statement: &str, verb: &str) -> Result<bool> {
+    let (mut conn, mut watcher) = (server.connect("").await?, server.connect("").await?);
+    conn.query_drop("SET time_zone = '+00:00', sql_mode = ''").await?;
+    let asked = format!("SELECT state FROM information_schema.processlist WHERE id = {}", conn.id());
+    let (clear, end, pause_ms) =
+        if std::io::stderr().is_terminal() { ("\r\x1b[K", "", 250) } else { ("", "\n", 10_000) };
+    let showing = async {
+        loop {
+            tokio::time::sleep(Duration::from_millis(pause_ms)).await;
+            if let Ok(Some(Some(state))) = watcher.query_first::<Option<String>, _>(&asked).await {
+                eprint!("{clear}{state}{end}");
+            }
+        }
+    };
+    let done = tokio::select! {
+        done = conn.query_first(statement) => done,
+        never = showing => never,
+    };
+    eprint!("{clear}");
+    let (place, at, tables, bytes, checksum, seconds): (String, String, u64, u64, Option<String>, String) =
+        done?.unwrap_or_default();
+    for (_, _, warning) in conn.query::<(String, u16, String), _>("SHOW WARNINGS").await? {
+        eprintln!("warning: {warning}");
+    }
+    let summed = checksum.as_ref().map(|checksum| format!(", checksum {checksum}")).unwrap_or_default();
+    say!(
+        "{verb} {tables} tables as of {at} UTC: {place}, {:.1} MB in {seconds} s{summed}",
+        bytes as f64 / 1e6
+    );
+    Ok(checksum.is_some())
+}
+
+/// The last moment; and if a log leads there, also the last one of which the cluster has told checksums. RESTORE compares them.
+async fn verify(place: &str, args: &TransferArgs) -> Result<()> {
+    let mut signals = StopSignals::install()?;
+    for until in ["", "WITHOUT LOG"] {
+        let statement = format!("RESTORE {} FROM {} {until} {}", scope(args), literal(place), options(args)?);
+        let mut config = PlaygroundConfig {
+            ephemeral: true,
+            sql_port: 0,
+            status_port: 0,
+            pd_port: 0,
+            kv_port: 0,
+            ..PlaygroundConfig::default()
+        };
+        // Accounts come with the backup.
+        config.sql.skip_grant_tables = true;
+        let playground = Playground::start(config).await?;
+        let server = Server(
+            OptsBuilder::default()
+                .ip_or_hostname("127.0.0.1")
+                .tcp_port(playground.addresses().sql.port())
+                .user(Some("root"))
+                .into(),
+        );
+        let is_compared = tokio::select! {
+            checked = restore_and_check(&server, &statement) => checked,
+            () = signals.wait() => Err(Error::Ctl("interrupted".to_owned())),
+        };
+        playground.shutdown().await;
+        if is_compared? {
+            break;
+        }
+    }
+    say!(
+        "The backup is good: its checksums are those of the cluster, and all indexes agree with their rows."
+    );
+    Ok(())
+}
+
+async fn restore_and_check(server: &Server, statement: &str) -> Result<bool> {
+    let (is_compared, mut conn) = (run(server, statement, "Restored").await?, server.connect("").await?);
+    let asked = "SELECT table_schema, table_name FROM information_schema.tables \
+                 WHERE table_type = 'BASE TABLE' AND table_schema NOT IN ('mysql', 'performance_schema', 'sys')";
+    for (database, table) in conn.query::<(String, String), _>(asked).await? {
+        conn.query_drop(format!("ADMIN CHECK TABLE {}.{}", quoted(&database), quoted(&table))).await?;
+    }
+    Ok(is_compared)
+}

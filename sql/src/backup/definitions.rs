@@ -1,0 +1,166 @@
+//! The catalog's part in a backup: which records go along, and which spans they name.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use rutile_client::{KeyRange, Snapshot};
+use rutile_proto::export::{self, Version, Writer};
+use rutile_proto::kvrpcpb::ExportRequest;
+use rutile_proto::kvrpcpb::export_request::Content;
+use serde::{Deserialize, Serialize};
+
+use super::failed;
+use super::segment::{Manifest, Segment, Span, SpanId};
+use crate::Result;
+use crate::catalog::meta;
+use crate::catalog::model::{Change, InfoSchema, TableInfo, TableKind};
+use crate::context::StatementContext;
+use crate::parser::ast::BackupOf;
+use crate::table::{auto_id, index, row};
+
+/// The span of the catalog.
+pub const CATALOG: &str = "6d";
+
+/// Databases, or single tables of them, in lower case. None at all means everything, with accounts and bindings.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Scope(BTreeSet<(String, Option<String>)>);
+
+impl Scope {
+    /// As a statement names it.
+    pub fn of(named: &BackupOf, ctx: &StatementContext) -> Result<Scope> {
+        let mut names = BTreeSet::new();
+        match named {
+            BackupOf::Everything => {}
+            BackupOf::Databases(databases) => {
+                names.extend(databases.iter().map(|name| (name.to_lowercase(), None)))
+            }
+            BackupOf::Tables(tables) => {
+                for table in tables {
+                    let database = table.schema.as_deref().map_or_else(|| ctx.current_database(), Ok)?;
+                    names.insert((database.to_lowercase(), Some(table.name.to_lowercase())));
+                }
+            }
+        }
+        Ok(Scope(names))
+    }
+
+    pub fn is_everything(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// All of it, or some table.
+    pub fn has_database(&self, name: &str) -> bool {
+        self.is_everything() || self.0.iter().any(|(database, _)| *database == name.to_lowercase())
+    }
+
+    pub fn has_table(&self, database: &str, table: &TableInfo) -> bool {
+        let is_named = |table| self.0.contains(&(database.to_lowercase(), table));
+        let is_there = table.kind != TableKind::System && !table.change.is_some_and(|change| change.creates);
+        is_there && (self.is_everything() || is_named(None) || is_named(Some(table.name.to_lowercase())))
+    }
+
+    /// Fails unless the schema has all that is named.
+    pub fn check(&self, schema: &InfoSchema) -> Result<()> {
+        self.0.iter().try_for_each(|(db, table)| match table {
+            None if schema.database(db).is_none() => Err(crate::Error::BadDb { db: db.clone() }),
+            Some(table) if schema.permanent(db, table).is_none() => {
+                Err(crate::Error::NoSuchTable { db: db.clone(), table: table.clone() })
+            }
+            _ => Ok(()),
+        })
+    }
+}
+
+impl std::fmt::Display for Scope {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let names: Vec<_> = self
+            .0
+            .iter()
+            .map(|(db, table)| table.as_ref().map_or_else(|| db.clone(), |table| format!("{db}.{table}")))
+            .collect();
+        f.write_str(&if names.is_empty() { "everything".to_owned() } else { names.join(", ") })
+    }
+}
+
+/// The spans that a table has in use, each partition's rows before its indexes.
+pub fn spans_of(table: &TableInfo) -> Vec<SpanId> {
+    let mut spans = Vec::new();
+    for part in table.physical_tables().filter(|_| table.kind == TableKind::Base) {
+        spans.push(hex::encode(row::row_prefix(part.id)));
+        let indexes =
+            table.indexes.iter().filter(|index| index.state.is_public() && !table.is_clustered(index));
+        spans.extend(indexes.map(|info| hex::encode(index::index_prefix(part, info))));
+    }
+    spans
+}
+
+pub fn range_of(span: &SpanId) -> KeyRange {
+    KeyRange::prefix(&hex::decode(span).expect("made by spans_of"))
+}
+
+/// The spans of a segment, still without blocks, and its file of the catalog. `before`: of the segment that it goes on from.
+pub async fn plan(
+    snapshot: &Snapshot,
+    scope: &Scope,
+    segment: Segment,
+    before: &Manifest,
+) -> Result<(Manifest, Bytes)> {
+    let is_full = segment.from == 0;
+    let mut manifest = Manifest::from([(CATALOG.to_owned(), Span { is_whole: is_full, ..Span::default() })]);
+    let (mut file, mut databases, mut last_key) = (Writer::default(), BTreeMap::new(), Bytes::new());
+    for Version { key, commit_ts, value } in versions(snapshot, segment).await? {
+        let is_newest = std::mem::replace(&mut last_key, key.clone()) != key;
+        let belongs = match value.as_ref().map(|value| meta::change_of(&key, value)).transpose()?.flatten() {
+            Some(Change::PutDatabase(info)) => {
+                scope.has_database(databases.entry(info.id).or_insert(info.name))
+            }
+            Some(Change::PutTable(database, table)) => {
+                let belongs =
+                    databases.get(&database).is_some_and(|database| scope.has_table(database, &table));
+                for id in spans_of(&table).into_iter().filter(|_| belongs) {
+                    let is_whole = !before.get(&id).is_some_and(|span| span.is_in_use);
+                    manifest.entry(id).or_insert(Span { is_whole, ..Span::default() }).is_in_use |= is_newest;
+                }
+                belongs
+            }
+            Some(_) => scope.is_everything(),
+            None => true,
+        };
+        // The key of an account is its name. A table that is renamed out of the scope is as good as dropped.
+        let is_told = scope.is_everything() || !key.starts_with(meta::ACCOUNT_PREFIX);
+        if is_told && commit_ts.0 > segment.from {
+            file.add(&key, commit_ts, value.as_deref().filter(|_| belongs));
+        }
+    }
+    Ok((manifest, file.finish()))
+}
+
+/// The records as they were at the segment's beginning, and since.
+async fn versions(snapshot: &Snapshot, segment: Segment) -> Result<Vec<Version>> {
+    let mut versions = Vec::new();
+    for prefix in meta::BACKED_UP.into_iter().chain([auto_id::KEY_PREFIX]) {
+        let mut rest = KeyRange::prefix(prefix);
+        while !rest.is_empty() {
+            let answer = snapshot.export(ExportRequest { whole: true, ..request(segment, &rest) }).await?;
+            versions.extend(export::read(&answer.file).map_err(failed)?);
+            rest.start = answer.end_key;
+        }
+    }
+    Ok(versions)
+}
+
+/// For what a segment has of a range.
+pub fn request(segment: Segment, range: &KeyRange) -> ExportRequest {
+    /// `t` and a table's id.
+    const TABLE_PREFIX_LEN: u32 = 9;
+    const BLOCK_BYTES: u64 = 8 << 20;
+    ExportRequest {
+        start_key: range.start.clone(),
+        end_key: range.end.clone(),
+        since: segment.since().0,
+        content: if segment.is_log { Content::History } else { Content::Newest }.into(),
+        unsummed_len: TABLE_PREFIX_LEN,
+        max_bytes: BLOCK_BYTES,
+        ..ExportRequest::default()
+    }
+}

@@ -1,0 +1,370 @@
+//! RESTORE: fills new ids that count as garbage until one change of the schema makes all of it public.
+//!
+//! Whole spans come as table files, beneath whatever transactions write; changes come by transactions, the oldest first. Each of these writes the
+//! [`Checkpoint`] (`mrestore` subject): so the same statement goes on after an interruption, and only one at a time.
+
+use std::collections::{BTreeMap, HashMap};
+
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, stream};
+use rutile_client::{Client, KvPair, Timestamp, TxnOptions};
+use rutile_expr::context::Level;
+use rutile_proto::kvrpcpb::export_request::Content;
+use rutile_proto::kvrpcpb::{CommandPri, ExportRequest};
+use serde::{Deserialize, Serialize};
+
+use super::definitions::{self, CATALOG, Scope, range_of, spans_of};
+use super::segment::{Block, Segment, Sum, layers};
+use super::storage::Storage;
+use super::target::{Renaming, Target};
+use super::work::Work;
+use super::{Done, Hold, RESUMABLE_S, check_stores, failed, utc};
+use crate::Result;
+use crate::catalog::model::{Change, TableId};
+use crate::catalog::{Catalog, meta};
+use crate::context::StatementContext;
+use crate::ddl::create_table::check_table_name;
+use crate::parser::ast::{Backup, BackupOf, ObjectName};
+use crate::statistics;
+use crate::table::auto_id::{self, Sequence};
+use crate::table::row;
+
+/// Of a smaller block no table file is made.
+const FILE_BYTES_MIN: u64 = 32 << 10;
+/// Keys and values between two checkpoints.
+const CHECKPOINT_BYTES: u64 = 4 << 20;
+
+/// `None` removes.
+type Writes = BTreeMap<Bytes, Option<Bytes>>;
+
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct Checkpoint {
+    /// Tells the tries apart.
+    owner: u64,
+    /// The moment that is restored, and the number of its blocks.
+    of: (u64, usize),
+    /// Of the table files.
+    commit_ts: u64,
+    first_id: i64,
+    blocks_done: usize,
+}
+
+struct Restoring<'a> {
+    storage: Storage,
+    work: &'a Work,
+    at: Timestamp,
+    client: &'a Client,
+    key: Vec<u8>,
+}
+
+/// Restores the moment `as_of`, or the last one.
+pub async fn restore(
+    backup: &Backup,
+    renamed: Option<&ObjectName>,
+    as_of: Option<Timestamp>,
+    ctx: &StatementContext,
+    catalog: &Catalog,
+) -> Result<Done> {
+    let (client, scope) = (&ctx.client, Scope::of(&backup.of, ctx)?);
+    let renaming = renamed.map(|name| renaming(&backup.of, name, ctx)).transpose()?;
+    check_stores(client).await?;
+    let mut storage = Storage::open(&backup.url)?;
+    storage
+        .unlock(backup.options.password.as_deref())
+        .await?
+        .ok_or_else(|| storage.failed("has no backup"))?;
+    let mut segments = Segment::list(&storage).await?;
+    let last_summed = segments.iter().find(|segment| !segment.is_log).map(|segment| segment.to);
+    segments.retain(|segment| !backup.options.without_log || Some(segment.to) <= last_summed);
+    let at = moment(&storage, &segments, as_of, ctx)?;
+    let to = renamed.map(|name| format!(" as {}", name.name)).unwrap_or_default();
+    let (subject, work) = (format!("{scope}{to} from {}", storage.place), Work::new(&backup.options));
+    let restoring =
+        Restoring { storage, work: &work, at, client, key: [b"mrestore", subject.as_bytes()].concat() };
+    let hold = Hold::new(client, "restore", &subject);
+    let all = async {
+        let records = restoring.catalog(&segments).await?;
+        let changes =
+            records.iter().filter_map(|(key, value)| meta::change_of(key, value.as_ref()?).transpose());
+        let mut target = Target::of(changes.collect::<Result<_>>()?, &scope, renaming.as_ref())?;
+        target.check_free(&catalog.snapshot())?;
+        let blocks = restoring.blocks(&segments, &target).await?;
+        let bytes = blocks.iter().map(|(block, _)| block.len).sum();
+        let checkpoint = restoring.claim(&mut target, blocks.len(), &hold, catalog).await?;
+        let summed = segments.iter().copied().find(|segment| !segment.is_log && segment.to == at.0);
+        let (checksum, rows) = hold
+            .during(Timestamp(checkpoint.commit_ts), async {
+                restoring.fill(&target, blocks, sequences(&target, &records), checkpoint).await?;
+                restoring.compare(&target, summed).await
+            })
+            .await?;
+        catalog.change(|schema, ids| target.changes(schema, ids)).await?;
+        ctx.statistics.note(&rows);
+        for key in &target.lost_keys {
+            ctx.eval.warnings.push(
+                Level::Warning,
+                1105,
+                format!("Foreign key {key} is not restored, as its parent is not"),
+            );
+        }
+        hold.release().await?;
+        Ok(Done {
+            place: restoring.storage.place.clone(),
+            at,
+            tables: target.tables.len(),
+            bytes,
+            checksum: summed.map(|_| checksum),
+        })
+    };
+    work.shown("restore", subject, ctx, Box::pin(all)).await
+}
+
+fn renaming(of: &BackupOf, name: &ObjectName, ctx: &StatementContext) -> Result<Renaming> {
+    let (database, table) = match of {
+        BackupOf::Databases(one) if one.len() == 1 && name.schema.is_none() => (name.name.as_str(), None),
+        BackupOf::Tables(one) if one.len() == 1 => {
+            let database = name.schema.as_deref().or(one[0].schema.as_deref());
+            (database.map_or_else(|| ctx.current_database(), Ok)?, Some(name.name.clone()))
+        }
+        _ => return Err(failed("AS renames one database or one table")),
+    };
+    if ctx.schema.database(database).is_some_and(|entry| entry.info.id.0 < 0) {
+        return Err(failed(format!("{database} is the server's own database")));
+    }
+    check_table_name(database).and(check_table_name(&name.name))?;
+    Ok(Renaming { database: database.to_owned(), table })
+}
+
+fn moment(
+    storage: &Storage,
+    segments: &[Segment],
+    as_of: Option<Timestamp>,
+    ctx: &StatementContext,
+) -> Result<Timestamp> {
+    let (Some(last), Some(first)) = (segments.first(), segments.last()) else {
+        return Err(storage.failed("has no finished backup"));
+    };
+    let (first, last) = (Timestamp(first.to), Timestamp(last.to));
+    let Some(as_of) = as_of else { return Ok(last) };
+    let end_of_ms = Timestamp(Timestamp::compose(as_of.physical_ms() + 1, 0).0 - 1);
+    let found =
+        segments.iter().filter_map(|segment| segment.moment(end_of_ms)).max().filter(|_| as_of <= last);
+    let found = found.ok_or_else(|| {
+        storage.failed(format!("reaches from {} to {}, not to {}", utc(first), utc(last), utc(as_of)))
+    })?;
+    if found < as_of {
+        ctx.eval.warnings.push(
+            Level::Warning,
+            1105,
+            format!("No log covers that moment: the backup of {} is restored", utc(found)),
+        );
+    }
+    Ok(found)
+}
+
+/// New ids by old ones.
+fn new_ids(target: &Target) -> HashMap<TableId, TableId> {
+    let pairs = target.tables.iter().flat_map(|table| {
+        table
+            .old
+            .physical_ids()
+            .into_iter()
+            .zip(table.new.physical_ids())
+            .chain([(table.old.id, table.new.id)])
+    });
+    pairs.collect()
+}
+
+/// Numbers that were given out are not given out again.
+fn sequences(target: &Target, records: &Writes) -> Writes {
+    let keys = new_ids(target).into_iter().flat_map(|(old, new)| {
+        [Sequence::Increment, Sequence::RowId].map(|of| (auto_id::key(old, of), auto_id::key(new, of)))
+    });
+    keys.filter_map(|(old, new)| Some((new.into(), records.get(&old[..])?.clone()))).collect()
+}
+
+impl Restoring<'_> {
+    async fn catalog(&self, segments: &[Segment]) -> Result<Writes> {
+        let layers = layers(&self.storage, segments, self.at, vec![CATALOG.to_owned()]).await?;
+        let blocks: Vec<Block> = layers.into_values().flatten().flat_map(|span| span.blocks).collect();
+        let mut files = stream::iter(blocks)
+            .map(|block| async move { block.read(&self.storage, self.at).await })
+            .buffered(self.work.concurrency);
+        let mut records = Writes::new();
+        while let Some(versions) = files.try_next().await? {
+            records.extend(versions.into_iter().map(|version| (version.key, version.value)));
+        }
+        Ok(records)
+    }
+
+    /// In the order in which they take effect, and whether they become table files.
+    async fn blocks(&self, segments: &[Segment], target: &Target) -> Result<Vec<(Block, bool)>> {
+        let spans = target.tables.iter().flat_map(|table| spans_of(&table.old)).collect();
+        let layers = layers(&self.storage, segments, self.at, spans).await?.into_values().flatten();
+        Ok(layers
+            .flat_map(|span| {
+                span.blocks.into_iter().map(move |block| {
+                    let is_file = span.is_whole && block.len >= FILE_BYTES_MIN;
+                    (block, is_file)
+                })
+            })
+            .collect())
+    }
+
+    /// Takes an interrupted try over, or new ids.
+    async fn claim(
+        &self,
+        target: &mut Target,
+        blocks: usize,
+        hold: &Hold<'_>,
+        catalog: &Catalog,
+    ) -> Result<Checkpoint> {
+        let (owner, of, mut earlier) = (rand::random(), (self.at.0, blocks), None);
+        meta::update(self.client, &self.key, |known: Option<Checkpoint>| {
+            earlier = known.filter(|known| known.of == of).map(|known| Checkpoint { owner, ..known });
+            earlier.clone()
+        })
+        .await?;
+        if let Some(earlier) = earlier
+            && hold.keep(Timestamp(earlier.commit_ts), RESUMABLE_S).await?
+        {
+            target.renumber(earlier.first_id);
+            return Ok(earlier);
+        }
+        let (commit_ts, mut first_id) = (self.client.ingest_timestamp().await?, 0);
+        hold.keep(commit_ts, RESUMABLE_S).await?;
+        catalog
+            .change(|_, ids| {
+                first_id = ids.next_id();
+                ids.skip_to(target.renumber(first_id));
+                Ok(target.physical_ids().map(Change::DropData).collect())
+            })
+            .await?;
+        let checkpoint = Checkpoint { owner, of, commit_ts: commit_ts.0, first_id, blocks_done: 0 };
+        meta::update(self.client, &self.key, |_| Some(checkpoint.clone())).await?;
+        Ok(checkpoint)
+    }
+
+    async fn fill(
+        &self,
+        target: &Target,
+        mut blocks: Vec<(Block, bool)>,
+        mut writes: Writes,
+        mut checkpoint: Checkpoint,
+    ) -> Result<()> {
+        let (ids, commit_ts) = (&new_ids(target), Timestamp(checkpoint.commit_ts));
+        self.work.expect(blocks.iter().map(|(block, _)| block.len).sum());
+        let done = blocks.drain(..checkpoint.blocks_done).map(|(block, _)| block.len).sum();
+        self.work.advance(done, 0).await;
+        let each = |(block, is_file): (Block, bool)| async move {
+            let (mut versions, mut bytes) = (block.read(&self.storage, self.at).await?, 0);
+            let id = versions
+                .first()
+                .and_then(|first| ids.get(&row::table_of_key(&first.key)))
+                .copied()
+                .unwrap_or_default();
+            for version in &mut versions {
+                version.key = row::key_in(id, &version.key);
+                bytes += (version.key.len() + version.value.as_ref().map_or(0, Bytes::len)) as u64;
+            }
+            if is_file {
+                let pairs = std::mem::take(&mut versions)
+                    .into_iter()
+                    .filter_map(|version| Some(KvPair { key: version.key, value: version.value? }))
+                    .collect();
+                self.client.ingest(commit_ts, pairs, CommandPri::Normal).await?;
+            }
+            self.work.advance(block.len, bytes).await;
+            Ok::<_, crate::Error>((versions, bytes))
+        };
+        let (mut read, mut unnoted) = (stream::iter(blocks).map(each).buffered(self.work.concurrency), 0);
+        while let Some((versions, bytes)) = read.try_next().await? {
+            writes.extend(versions.into_iter().map(|version| (version.key, version.value)));
+            checkpoint.blocks_done += 1;
+            unnoted += bytes;
+            if unnoted >= CHECKPOINT_BYTES {
+                self.commit(std::mem::take(&mut writes), checkpoint.owner, Some(&checkpoint)).await?;
+                unnoted = 0;
+            }
+        }
+        // Nobody can take over what is about to be public.
+        self.commit(writes, checkpoint.owner, None).await
+    }
+
+    async fn commit(&self, mut writes: Writes, owner: u64, next: Option<&Checkpoint>) -> Result<()> {
+        let txn = self.client.begin(TxnOptions::default()).await?;
+        let known: Option<Checkpoint> =
+            txn.get(&self.key).await?.map(|value| meta::decode(&self.key, &value)).transpose()?;
+        if known.is_none_or(|known| known.owner != owner) {
+            return Err(failed("another session goes on with this restore"));
+        }
+        writes.insert(self.key.clone().into(), next.map(meta::encode).transpose()?.map(Bytes::from));
+        for (key, value) in writes {
+            match value {
+                Some(value) => txn.put(key, value)?,
+                None => txn.delete(key)?,
+            }
+        }
+        Ok(txn.commit().await.map(drop)?)
+    }
+
+    /// Has the stores add up what they now have, which must be what `summed` says. Answers the checksum, and the rows of each table.
+    async fn compare(
+        &self,
+        target: &Target,
+        summed: Option<Segment>,
+    ) -> Result<(u64, Vec<statistics::Change>)> {
+        let wanted = match summed {
+            Some(segment) => segment.manifest(&self.storage).await?,
+            None => BTreeMap::new(),
+        };
+        let (mut all, mut counts) = (Sum::default(), Vec::new());
+        for table in &target.tables {
+            for (old, new) in spans_of(&table.old).into_iter().zip(spans_of(&table.new)) {
+                let range = range_of(&new);
+                let sum = self.sum(&range).await?;
+                if let Some(span) = wanted.get(&old).filter(|span| span.sum != sum) {
+                    let (name, had) = (&table.old.name, span.sum);
+                    return Err(self.storage.failed(format!(
+                        "is damaged: table {name} had {had:?}, and would come back with {sum:?}"
+                    )));
+                }
+                all += sum;
+                if range == row::row_range(row::table_of_key(&range.start)) {
+                    counts.push(statistics::Change {
+                        table: table.new.id,
+                        rows: sum.pairs as i64,
+                        modified: sum.pairs,
+                    });
+                }
+            }
+        }
+        Ok((all.checksum, counts))
+    }
+
+    async fn sum(&self, range: &rutile_client::KeyRange) -> Result<Sum> {
+        let snapshot = &self.client.snapshot(self.client.timestamp().await?);
+        let now = Segment { to: snapshot.ts().0, from: 0, is_log: false };
+        let parts: Vec<_> = self.client.regions(range).await?.into_iter().map(|(_, part)| part).collect();
+        let sums = stream::iter(parts).map(|mut rest| async move {
+            let mut sum = Sum::default();
+            while !rest.is_empty() {
+                let answer = snapshot
+                    .export(ExportRequest {
+                        content: Content::Checksum.into(),
+                        ..definitions::request(now, &rest)
+                    })
+                    .await?;
+                sum += Sum { pairs: answer.pairs, checksum: answer.checksum };
+                rest.start = answer.end_key;
+            }
+            Ok(sum)
+        });
+        sums.buffer_unordered(self.work.concurrency)
+            .try_fold(Sum::default(), |mut all, sum| {
+                all += sum;
+                std::future::ready(Ok(all))
+            })
+            .await
+    }
+}

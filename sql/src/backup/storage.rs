@@ -1,0 +1,301 @@
+//! Where backups are: a folder or a bucket. Everything but the label is sealed with its name: encrypted, or at least checksummed.
+
+use std::num::NonZeroU32;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use futures::TryStreamExt;
+use object_store::aws::AmazonS3Builder;
+use object_store::azure::MicrosoftAzureBuilder;
+use object_store::gcp::GoogleCloudStorageBuilder;
+use object_store::local::LocalFileSystem;
+use object_store::path::Path;
+use object_store::{ObjectStore, ObjectStoreExt, RetryConfig};
+use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use ring::pbkdf2;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use url::Url;
+
+use super::definitions::Scope;
+use super::failed;
+use crate::Result;
+use crate::bulk::Pace;
+
+const LABEL: &str = "rutile-backup.json";
+const NO_PLACE: &str =
+    "a place reads file:///folder, s3://bucket/folder, gs://bucket/folder or az://container/folder";
+const FORMAT: u32 = 1;
+const PASSWORD_ROUNDS: NonZeroU32 = NonZeroU32::new(600_000).expect("some");
+/// A place that has answered once is waited for so long.
+const PATIENCE: Duration = Duration::from_secs(300);
+/// So often a call may fail while the bucket answers others.
+const REFUSALS_MAX: u32 = 15;
+
+/// What a place is for.
+#[derive(Serialize, Deserialize)]
+pub struct Label {
+    format: u32,
+    pub cluster_id: u64,
+    pub scope: Scope,
+    /// If it is encrypted.
+    salt: Option<[u8; 16]>,
+    /// Nothing, sealed: tells a wrong password from damage.
+    proof: Vec<u8>,
+}
+
+/// An open place.
+pub struct Storage {
+    store: Arc<dyn ObjectStore>,
+    root: Path,
+    /// Without credentials.
+    pub place: String,
+    pub key: Option<[u8; 32]>,
+    patience: Duration,
+}
+
+macro_rules! bucket {
+    ($builder:ty, $place:expr, $options:expr) => {{
+        let retry = RetryConfig { max_retries: 2, ..RetryConfig::default() };
+        let mut builder = <$builder>::from_env().with_url($place).with_retry(retry);
+        for (name, value) in $options {
+            builder = builder.with_config(name.parse().map_err(failed)?, value);
+        }
+        Arc::new(builder.build().map_err(failed)?)
+    }};
+}
+
+/// What stands behind `?`, under the names that `object_store` has for it.
+fn options(url: &Url) -> Vec<(String, String)> {
+    let option = |name: &str, value: &str| match (url.scheme(), name) {
+        ("s3", "access-key") => ("access_key_id".to_owned(), value.to_owned()),
+        // Keys have `+`, and no blanks.
+        _ => (name.replace('-', "_"), value.replace(' ', "+")),
+    };
+    // Of no effect unless somebody names an endpoint with http://.
+    url.query_pairs()
+        .map(|(name, value)| option(&name, &value))
+        .chain([option("allow_http", "true")])
+        .collect()
+}
+
+impl Storage {
+    /// A URL, and what of it names the place.
+    pub fn place_of(url: &str) -> Result<(Url, String)> {
+        let url = Url::parse(url).map_err(|_| failed(NO_PLACE))?;
+        let place = format!(
+            "{}://{}{}",
+            url.scheme(),
+            url.host_str().unwrap_or_default(),
+            url.path().trim_end_matches('/')
+        );
+        Ok((url, place))
+    }
+
+    /// Asks nobody yet.
+    pub fn open(url: &str) -> Result<Storage> {
+        let (url, place) = Storage::place_of(url)?;
+        let store: Arc<dyn ObjectStore> = match url.scheme() {
+            "file" if !url.has_host() => Arc::new(LocalFileSystem::new()),
+            "s3" => bucket!(AmazonS3Builder, &place, options(&url)),
+            "gs" => bucket!(GoogleCloudStorageBuilder, &place, options(&url)),
+            "az" | "azure" => bucket!(MicrosoftAzureBuilder, &place, options(&url)),
+            _ => return Err(failed(NO_PLACE)),
+        };
+        Ok(Storage {
+            store,
+            root: Path::from_url_path(url.path()).map_err(failed)?,
+            place,
+            key: None,
+            patience: Duration::ZERO,
+        })
+    }
+
+    /// Reads the label, if there is one, and takes the password.
+    pub async fn unlock(&mut self, password: Option<&str>) -> Result<Option<Label>> {
+        let Some(text) = self.get(LABEL).await? else { return Ok(None) };
+        let label: Label = serde_json::from_slice(&text).map_err(|_| self.damaged(LABEL))?;
+        self.key = match (label.salt, password) {
+            _ if label.format > FORMAT => return Err(self.failed("is of a newer release")),
+            (Some(salt), Some(password)) => Some(derive(password, salt).await?),
+            (Some(_), None) => return Err(self.failed("is encrypted: give its ENCRYPTION_PASSWORD")),
+            (None, Some(_)) => {
+                return Err(self.failed("is not encrypted: leave the password out, or take another place"));
+            }
+            (None, None) => None,
+        };
+        self.unseal(LABEL, &label.proof).map_err(|_| self.failed("has another password"))?;
+        self.patience = PATIENCE;
+        Ok(Some(label))
+    }
+
+    /// Gives an unused place its label.
+    pub async fn create(&mut self, cluster_id: u64, scope: Scope, password: Option<&str>) -> Result<Label> {
+        let salt = rand::random();
+        if let Some(password) = password {
+            self.key = Some(derive(password, salt).await?);
+        }
+        let label = Label {
+            format: FORMAT,
+            cluster_id,
+            scope,
+            salt: password.map(|_| salt),
+            proof: self.seal(LABEL, &[]),
+        };
+        self.put(LABEL, serde_json::to_vec(&label).map_err(failed)?.into()).await?;
+        self.patience = PATIENCE;
+        Ok(label)
+    }
+
+    /// An error about this place.
+    pub fn failed(&self, what: impl std::fmt::Display) -> crate::Error {
+        failed(format!("{} {what}", self.place))
+    }
+
+    fn damaged(&self, name: &str) -> crate::Error {
+        self.failed(format!("is damaged: {name} is not as it was written"))
+    }
+
+    fn cipher(&self) -> Option<LessSafeKey> {
+        self.key.map(|key| LessSafeKey::new(UnboundKey::new(&AES_256_GCM, &key).expect("32 bytes")))
+    }
+
+    /// Data, then its CRC-32; or encrypted data, tag and nonce.
+    pub fn seal(&self, name: &str, data: &[u8]) -> Vec<u8> {
+        let Some(cipher) = self.cipher() else { return [data, &crc(name, data)].concat() };
+        let (mut sealed, nonce) = (data.to_vec(), rand::random::<[u8; NONCE_LEN]>());
+        cipher
+            .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::from(name), &mut sealed)
+            .expect("less than 64 GiB");
+        sealed.extend(nonce);
+        sealed
+    }
+
+    pub fn unseal(&self, name: &str, sealed: &[u8]) -> Result<Vec<u8>> {
+        let opened = match self.cipher() {
+            None => sealed
+                .split_last_chunk()
+                .filter(|(data, sum)| **sum == crc(name, data))
+                .map(|(data, _)| data.to_vec()),
+            Some(cipher) => sealed.split_last_chunk().and_then(|(data, nonce)| {
+                let mut data = data.to_vec();
+                let len = cipher
+                    .open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::from(name), &mut data)
+                    .ok()?
+                    .len();
+                data.truncate(len);
+                Some(data)
+            }),
+        };
+        opened.ok_or_else(|| self.damaged(name))
+    }
+
+    fn path(&self, name: &str) -> Path {
+        self.root.parts().chain(Path::from(name).parts()).collect()
+    }
+
+    fn is_folder(&self) -> bool {
+        self.place.starts_with("file:")
+    }
+
+    async fn patiently<T, F: Future<Output = object_store::Result<T>>>(
+        &self,
+        call: impl Fn() -> F,
+    ) -> Result<T> {
+        let (begun, mut refusals) = (Instant::now(), 0);
+        loop {
+            match call().await {
+                Err(object_store::Error::Generic { .. })
+                    if !self.is_folder() && begun.elapsed() < self.patience && refusals < REFUSALS_MAX => {
+refusals += u32::from(self.store.head(&self.path(LABEL)).await.is_ok());
+                    tokio::time::sleep(Duration::from_secs(1)).await;
+                }
+                // The last place where `object_store` looks for them: the cloud's service for its machines.
+Err(error) if error.to_string().contains("//169.254.169.254/") => return Err(self.failed("cannot be used: there are no credentials in the address or in the SQL server's environment")),
+done => return done.map_err(|error| self.failed(format!("cannot be used: {error}"))),
+            }
+        }
+    }
+
+    /// Durably, and as a whole or not at all.
+    pub async fn put(&self, name: &str, data: Bytes) -> Result<()> {
+        let path = self.path(name);
+        if !self.is_folder() {
+            return self.patiently(|| self.store.put(&path, data.clone().into())).await.map(drop);
+        }
+        let file = LocalFileSystem::new().path_to_filesystem(&path).map_err(failed)?;
+        Pace::Straight
+            .run(move || {
+                write_synced(&file, &data).map_err(|error| failed(format!("{}: {error}", file.display())))
+            })
+            .await
+    }
+
+    async fn get(&self, name: &str) -> Result<Option<Bytes>> {
+        let path = &self.path(name);
+        self.patiently(|| async move {
+            match self.store.get(path).await {
+                Err(object_store::Error::NotFound { .. }) => Ok(None),
+                found => found?.bytes().await.map(Some),
+            }
+        })
+        .await
+    }
+
+    pub async fn get_range(&self, name: &str, range: Range<u64>) -> Result<Bytes> {
+        let path = self.path(name);
+        self.patiently(|| self.store.get_range(&path, range.clone())).await
+    }
+
+    /// The names in a folder, without the folder's.
+    pub async fn list(&self, folder: &str) -> Result<Vec<String>> {
+        let path = self.path(folder);
+        let found: Vec<_> = self.patiently(|| self.store.list(Some(&path)).try_collect()).await?;
+        Ok(found.iter().filter_map(|found| found.location.filename()).map(str::to_owned).collect())
+    }
+
+    /// What does no harm if it stays.
+    pub async fn discard(&self, name: &str) {
+        let _ = self.store.delete(&self.path(name)).await;
+    }
+
+    pub async fn put_record(&self, name: &str, record: &impl Serialize) -> Result<()> {
+        let packed = zstd::bulk::compress(&serde_json::to_vec(record).map_err(failed)?, 0).map_err(failed)?;
+        self.put(name, self.seal(name, &packed).into()).await
+    }
+
+    pub async fn record<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>> {
+        let Some(sealed) = self.get(name).await? else { return Ok(None) };
+        let text = zstd::decode_all(&self.unseal(name, &sealed)?[..]).map_err(|_| self.damaged(name))?;
+        serde_json::from_slice(&text).map_err(|_| self.damaged(name))
+    }
+}
+
+fn crc(name: &str, data: &[u8]) -> [u8; 4] {
+    (crc32fast::hash(name.as_bytes()) ^ crc32fast::hash(data)).to_le_bytes()
+}
+
+async fn derive(password: &str, salt: [u8; 16]) -> Result<[u8; 32]> {
+    let (password, mut key) = (password.to_owned(), [0; 32]);
+    Pace::Straight
+        .run(move || {
+            pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA256, PASSWORD_ROUNDS, &salt, password.as_bytes(), &mut key);
+            Ok(key)
+        })
+        .await
+}
+
+/// `object_store` syncs no file.
+fn write_synced(file: &std::path::Path, data: &[u8]) -> std::io::Result<()> {
+    let folder = file.parent().unwrap_or(file);
+    let made = folder.ancestors().take_while(|folder| !folder.exists()).count();
+    std::fs::create_dir_all(folder)?;
+    // It lists no such name.
+    let unfinished = folder.join(format!("unfinished#{}", rand::random::<u32>()));
+    std::fs::write(&unfinished, data)?;
+    std::fs::File::open(&unfinished)?.sync_all()?;
+    std::fs::rename(unfinished, file)?;
+    folder.ancestors().take(made + 1).try_for_each(|folder| std::fs::File::open(folder)?.sync_all())
+}

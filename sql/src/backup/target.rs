@@ -1,0 +1,140 @@
+//! What a restore makes of the catalog in a backup. Pure.
+
+use std::sync::Arc;
+
+use super::definitions::Scope;
+use crate::catalog::infoschema::Ids;
+use crate::catalog::model::{Change, DatabaseId, DatabaseInfo, InfoSchema, TableId, TableInfo};
+use crate::ddl::public_part;
+use crate::privilege::AccountSet;
+use crate::{Error, Result};
+
+/// Another name for the one database that is restored, and perhaps for its one table.
+pub struct Renaming {
+    pub database: String,
+    pub table: Option<String>,
+}
+
+/// A table as it was, and as it will be.
+pub struct Table {
+    pub database: String,
+    pub old: Arc<TableInfo>,
+    pub new: TableInfo,
+}
+
+/// All that comes back.
+#[derive(Default)]
+pub struct Target {
+    databases: Vec<DatabaseInfo>,
+    pub tables: Vec<Table>,
+    /// Accounts and bindings.
+    others: Vec<Change>,
+    /// Foreign keys whose parents do not come along: these may have lost rows since.
+    pub lost_keys: Vec<String>,
+}
+
+impl Target {
+    /// `records`: the catalog of the backup.
+    pub fn of(records: Vec<Change>, scope: &Scope, renaming: Option<&Renaming>) -> Result<Target> {
+        let then = InfoSchema::default().with_changes(0, &records);
+        scope.check(&then).map_err(|error| {
+            super::failed(format!("at that moment it does not have what is asked for ({error})"))
+        })?;
+        let comes_along = |database: &str, table: &str| {
+            then.permanent(database, table).is_some_and(|table| scope.has_table(database, table))
+        };
+        let renamed = |database: &str, table: &str| match renaming.filter(|_| comes_along(database, table)) {
+            Some(to) => (to.database.clone(), to.table.clone().unwrap_or_else(|| table.to_owned())),
+            None => (database.to_owned(), table.to_owned()),
+        };
+        let mut target = Target::default();
+        for entry in then.databases().filter(|entry| scope.has_database(&entry.info.name)) {
+            let name = renaming.map_or(&entry.info.name, |to| &to.database).clone();
+            target.databases.push(DatabaseInfo { name, ..DatabaseInfo::clone(&entry.info) });
+            for old in entry.tables.values().filter(|table| scope.has_table(&entry.info.name, table)) {
+                let (database, name) = renamed(&entry.info.name, &old.name);
+                let mut new = TableInfo { name, locks: Vec::new(), ..public_part(old) };
+                let lost =
+                    new.foreign_keys.extract_if(.., |key| !comes_along(&key.parent_database, &key.parent));
+                target.lost_keys.extend(lost.map(|key| format!("'{}' of table '{}'", key.name, old.name)));
+                follow_names(&mut new, renamed);
+                target.tables.push(Table { database, old: Arc::clone(old), new });
+            }
+        }
+        let is_other = |record: &Change| matches!(record, Change::PutAccount(_) | Change::PutBindings(_));
+        target.others.extend(records.into_iter().filter(|record| scope.is_everything() && is_other(record)));
+        Ok(target)
+    }
+
+    /// Gives the tables ids from `first` on; answers the next one.
+    pub fn renumber(&mut self, first: i64) -> i64 {
+        self.tables.iter_mut().fold(first, |next, table| {
+            table.new.renumber(TableId(next));
+            next + table.new.ids_taken()
+        })
+    }
+
+    /// What their keys are under.
+    pub fn physical_ids(&self) -> impl Iterator<Item = TableId> {
+        self.tables.iter().flat_map(|table| table.new.physical_ids())
+    }
+
+    /// Nothing that is there is ever replaced.
+    pub fn check_free(&self, schema: &InfoSchema) -> Result<()> {
+        if let Some(taken) =
+            self.tables.iter().find(|table| schema.permanent(&table.database, &table.new.name).is_some())
+        {
+            let message = format!(
+                "Table '{}.{}' already exists: drop it, or restore AS another name",
+                taken.database, taken.new.name
+            );
+            return Err(Error::Mysql { code: 1050, state: "42S01", message });
+        }
+        Ok(())
+    }
+
+    /// What makes all of it public at once.
+    pub fn changes(&self, schema: &InfoSchema, ids: &mut Ids) -> Result<Vec<Change>> {
+        self.check_free(schema)?;
+        let mut changes: Vec<Change> = self.physical_ids().map(Change::KeepData).collect();
+        for info in &self.databases {
+            let stored = schema.database(&info.name).map(|entry| entry.info.id).filter(|id| id.0 > 0);
+            let id = stored.unwrap_or_else(|| DatabaseId(ids.next_id()));
+            changes
+                .extend(stored.is_none().then(|| Change::PutDatabase(DatabaseInfo { id, ..info.clone() })));
+            let tables = self.tables.iter().filter(|table| table.database == info.name);
+            changes.extend(tables.map(|table| Change::PutTable(id, Arc::new(table.new.clone()))));
+        }
+        let mut accounts = AccountSet::clone(schema.accounts());
+        for other in &self.others {
+            match other {
+                Change::PutAccount(account) if accounts.get(&account.name).is_none() => {
+                    accounts.put((**account).clone())
+                }
+                Change::PutBindings(_) if *schema.bindings() == Arc::default() => changes.push(other.clone()),
+                _ => {}
+            }
+        }
+        if accounts.iter().count() > schema.accounts().iter().count() {
+            changes.extend(schema.accounts().changes(&accounts).0.into_iter().map(Change::PutAccount));
+        }
+        Ok(changes)
+    }
+}
+
+/// Foreign keys and views name what has come along by its new name.
+fn follow_names(table: &mut TableInfo, renamed: impl Fn(&str, &str) -> (String, String)) {
+    for key in &mut table.foreign_keys {
+        (key.parent_database, key.parent) = renamed(&key.parent_database, &key.parent);
+    }
+    let Some(view) = table.view.as_mut().map(Arc::make_mut) else { return };
+    let quoted = |(database, table): &(String, String)| {
+        format!("`{}`.`{}`", database.replace('`', "``"), table.replace('`', "``"))
+    };
+    for name in &mut view.tables {
+        let new = renamed(&name.0, &name.1);
+        view.query = view.query.replace(&quoted(name), &quoted(&new));
+        *name = new;
+    }
+    view.tables.sort();
+}

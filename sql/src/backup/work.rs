@@ -1,0 +1,95 @@
+//! How fast a backup or restore goes, and who hears of it.
+
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep, sleep_until};
+
+use crate::catalog::task::Task;
+use crate::context::StatementContext;
+use crate::parser::ast::BackupOptions;
+use crate::{Error, Result};
+
+const TICK: Duration = Duration::from_millis(500);
+
+/// One backup or restore.
+pub struct Work {
+    pub concurrency: usize,
+    pub bytes_per_s_max: u64,
+    /// When what has been moved so far is due.
+    due: parking_lot::Mutex<Instant>,
+    done: AtomicU64,
+    total: AtomicU64,
+}
+
+impl Work {
+    pub fn new(options: &BackupOptions) -> Work {
+        Work {
+            concurrency: options.concurrency.unwrap_or(4).clamp(1, 64) as usize,
+            bytes_per_s_max: options
+                .mb_per_s
+                .filter(|rate| *rate > 0)
+                .map_or(u64::MAX, |rate| rate.saturating_mul(1 << 20)),
+            due: Instant::now().into(),
+            done: AtomicU64::new(0),
+            total: AtomicU64::new(0),
+        }
+    }
+
+    /// So much more is to be done.
+    pub fn expect(&self, amount: u64) {
+        self.total.fetch_add(amount, Relaxed);
+    }
+
+    /// So much of it is done, which were so many bytes of keys and values; returns when the next may follow.
+    pub async fn advance(&self, amount: u64, bytes: u64) {
+        self.done.fetch_add(amount, Relaxed);
+        let due = {
+            let mut due = self.due.lock();
+            *due = (*due).max(Instant::now() - TICK)
+                + Duration::from_secs_f64(bytes as f64 / self.bytes_per_s_max as f64);
+            *due
+        };
+        if due > Instant::now() {
+            sleep_until(due).await;
+        }
+    }
+
+    /// Runs it until it ends or the statement is killed, and shows how far it is.
+    pub async fn shown<T>(
+        &self,
+        kind: &str,
+        subject: String,
+        ctx: &StatementContext,
+        work: impl Future<Output = Result<T>>,
+    ) -> Result<T> {
+        let mut task = Task { id: rand::random(), kind: kind.to_owned(), subject, ..Task::default() };
+        let (end, ended) = tokio::sync::watch::channel(None);
+        let working = async {
+            let done = ctx.cancel.run_until_cancelled(work).await.unwrap_or(Err(Error::QueryInterrupted));
+            end.send_replace(Some(done.as_ref().map_or_else(Error::to_string, |_| Task::DONE.to_owned())));
+            done
+        };
+        let telling = async {
+            let mut ended = ended;
+            loop {
+                (task.done, task.total, task.end) =
+                    (self.done.load(Relaxed), self.total.load(Relaxed), ended.borrow_and_update().clone());
+                let left =
+                    task.seconds_left().map(|seconds| format!(", {seconds} s left")).unwrap_or_default();
+                let _stage = ctx.eval.stage.enter(format!("{kind}: {}%{left}", task.percent()));
+                if let Err(error) = task.note(&ctx.client).await {
+                    tracing::debug!(%error, "nobody hears how far a {kind} is");
+                }
+                if task.end.is_some() {
+                    return;
+                }
+                tokio::select! {
+                    () = sleep(TICK) => {}
+                    _ = ended.changed() => {}
+                }
+            }
+        };
+        tokio::join!(working, telling).0
+    }
+}
