@@ -1,0 +1,220 @@
+//! What is wrong with a cluster, and what to do about it. Pure.
+
+use std::collections::BTreeSet;
+
+use rutile_proto::release::Release;
+
+use crate::survey::{Process, Store, Survey};
+use crate::units;
+
+const CLOCK_MS_MAX: i64 = 500;
+const OPEN_FILES_MIN: u64 = 8192;
+const DAY_S: u64 = 86_400;
+const LOG_LAG_MS_MAX: u64 = 60_000;
+
+/// All that is looked at.
+pub const TOPICS: [&str; 8] =
+    ["processes", "replicas", "clocks", "disks", "limits", "versions", "certificates", "backups"];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Level {
+    /// Somebody should see to it.
+    Warning,
+    /// Now.
+    Problem,
+}
+
+#[derive(Debug)]
+pub struct Finding {
+    pub level: Level,
+    pub topic: &'static str,
+    pub what: String,
+    pub advice: &'static str,
+}
+
+#[derive(Default)]
+struct Findings(Vec<Finding>);
+
+/// The worst first.
+#[must_use]
+pub fn of(survey: &Survey) -> Vec<Finding> {
+    let mut found = Findings::default();
+    found.of_cluster(survey);
+    survey.map.stores.iter().for_each(|store| found.of_store(store));
+    survey.processes.iter().for_each(|process| found.of_process(process, survey.now_ms / 1000));
+    found.0.sort_by_key(|finding| std::cmp::Reverse(finding.level));
+    found.0
+}
+
+impl Findings {
+    fn add(&mut self, level: Level, topic: &'static str, what: String, advice: &'static str) {
+        self.0.push(Finding { level, topic, what, advice });
+    }
+
+    fn of_cluster(&mut self, survey: &Survey) {
+        let lost = "Start those that are down. If most are lost for good: rutile recover.";
+        if let Some(reason) = &survey.no_driver {
+            self.add(Level::Problem, "processes", format!("no placement driver leads: {reason}"), lost);
+        }
+        if let Some(reason) = &survey.no_catalog {
+            self.add(Level::Problem, "replicas", format!("the stores serve no catalog: {reason}"), lost);
+        }
+        if let Some(count @ 1..) = survey.map.cluster.regions_lacking_replicas {
+            self.add(
+                Level::Warning,
+                "replicas",
+                format!("{count} regions lack a replica"),
+                "Stop no store now. They are made anew where a store has room.",
+            );
+        }
+        let told = survey
+            .processes
+            .iter()
+            .filter_map(|process| Release::parse(&process.vitals.as_ref().ok()?.release));
+        let stores = survey.map.stores.iter().map(|store| Release::of_store(&store.store.version));
+        let releases: BTreeSet<String> = told
+            .chain(stores)
+            .filter(|release| *release != Release::FOREIGN)
+            .map(|release| release.to_string())
+            .collect();
+        if releases.len() > 1 {
+            let what = format!("releases {} run side by side", Vec::from_iter(releases).join(" and "));
+            self.add(
+                Level::Warning,
+                "versions",
+                what,
+                "Finish the upgrade: what is new is used once all have it.",
+            );
+        }
+        for log in &survey.logs {
+            let lag_ms = survey.now_ms.saturating_sub(log.until().physical_ms());
+            if log.error.is_some() || lag_ms > LOG_LAG_MS_MAX {
+                let what = format!(
+                    "the backup of {} is {} behind. {}",
+                    log.subject(),
+                    units::seconds(lag_ms as f64 / 1e3),
+                    log.error.as_deref().unwrap_or_default()
+                );
+                self.add(
+                    Level::Problem,
+                    "backups",
+                    what,
+                    "It goes on when its place answers. BACKUP … CONTINUOUS again gives it new credentials.",
+                );
+            }
+        }
+    }
+
+    fn of_store(&mut self, Store { store, status }: &Store) {
+        let name = format!("store {} at {}", store.id, store.address);
+        if matches!(store.state_name.as_str(), "Disconnected" | "Down") {
+            self.add(
+                Level::Problem,
+                "processes",
+                format!("{name} is {}", store.state_name.to_lowercase()),
+                "Start it. If its disk is lost: add a store, then rutile ctl store decommission.",
+            );
+        }
+        if let Some(percent @ ..15) = (status.available_bytes * 100).checked_div(status.capacity_bytes) {
+            let what = format!(
+                "{name} has {} left, {percent} % of its disk",
+                units::bytes(status.available_bytes as f64)
+            );
+            self.add(
+                if percent < 5 { Level::Problem } else { Level::Warning },
+                "disks",
+                what,
+                "Add a store, or make room: a full one refuses writes.",
+            );
+        }
+    }
+
+    fn of_process(&mut self, Process { name, vitals, ahead_ms }: &Process, now_s: u64) {
+        let vitals = match vitals {
+            Ok(vitals) => vitals,
+            Err(reason) if reason.contains("ertificate") => {
+                return self.add(
+                    Level::Problem,
+                    "certificates",
+                    format!("{name}: {reason}"),
+                    "Give it a certificate of this authority with that name: rutile cert node.",
+                );
+            }
+            Err(reason) => {
+                return self.add(
+                    Level::Problem,
+                    "processes",
+                    format!("{name} does not answer: {reason}"),
+                    "Start it, or see to the network.",
+                );
+            }
+        };
+        if ahead_ms.abs() > CLOCK_MS_MAX {
+            let what = format!("the clock of {name} differs by {ahead_ms} ms from the placement driver's");
+            self.add(Level::Warning, "clocks", what, "Run chrony or another NTP client on all machines.");
+        }
+        if let Some(files @ ..OPEN_FILES_MIN) = vitals.open_files_max {
+            self.add(
+                Level::Warning,
+                "limits",
+                format!("{name} may open {files} files"),
+                "Give it 65536: ulimit -n, or LimitNOFILE of systemd.",
+            );
+        }
+        let is_local =
+            ["127.", "localhost:", "[::1]"].iter().any(|host| name.contains(&format!(" at {host}")));
+        match vitals.certificate_expires_s.map(|expires_s| expires_s.saturating_sub(now_s) / DAY_S) {
+            Some(days @ ..30) => {
+                let what = format!("the certificate of {name}, or its authority's, has {days} days left");
+                self.add(
+                    if days < 7 { Level::Problem } else { Level::Warning },
+                    "certificates",
+                    what,
+                    "Put a new one into its folder (rutile cert node); it needs no restart.",
+                );
+            }
+            None if !is_local && vitals.now_ms > 0 => self.add(
+                Level::Warning,
+                "certificates",
+                format!("{name} lets everybody in"),
+                "Make certificates (rutile cert) and start all processes with --certs.",
+            ),
+            _ => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rutile_net::Vitals;
+
+    use super::*;
+
+    #[test]
+    fn each_ailment_is_named() {
+        let well = Vitals {
+            now_ms: 1,
+            release: "0.2.0".into(),
+            open_files_max: Some(65_536),
+            certificate_expires_s: Some(99 * DAY_S),
+        };
+        let process =
+            |vitals, ahead_ms| Process { name: "store 1 at a:1".into(), vitals: Ok(vitals), ahead_ms };
+        let mut survey = Survey { processes: vec![process(well.clone(), 20)], ..Survey::default() };
+        assert!(of(&survey).is_empty());
+        survey.processes.push(process(
+            Vitals {
+                release: "0.3.0".into(),
+                open_files_max: Some(1024),
+                certificate_expires_s: Some(DAY_S),
+                ..well
+            },
+            -900,
+        ));
+        let mut store = Store::default();
+        (store.status.available_bytes, store.status.capacity_bytes) = (10, 100);
+        survey.map.stores.push(store);
+        let topics: Vec<_> = of(&survey).iter().map(|finding| finding.topic).collect();
+        assert_eq!(topics, ["certificates", "versions", "disks", "clocks", "limits"]);
+    }
+}

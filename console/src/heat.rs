@@ -1,0 +1,135 @@
+//! Which keys are used when. Pure.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::history::{Period, SLOTS, Sample};
+use crate::keys::{self, Owner};
+
+/// Neighbours that together have less than such a part of a sample become one spot.
+const PARTS: u64 = 96;
+const SPOTS_MAX: usize = 256;
+/// Of a map: they bound the size of its page.
+const OWNERS_MAX: usize = 20;
+const BANDS_MAX: usize = 40;
+const BANDS_OF_OWNER_MAX: usize = 16;
+
+/// A key in hexadecimal, and the reads and writes at it and near it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Spot(pub String, pub u64, pub u64);
+
+impl Spot {
+    fn key(&self) -> Vec<u8> {
+        hex::decode(&self.0).unwrap_or_default()
+    }
+
+    fn uses(&self) -> u64 {
+        self.1 + self.2
+    }
+}
+
+/// Few spots that say about the same; a hot key stays by itself.
+pub fn condense(mut spots: Vec<Spot>) -> Vec<Spot> {
+    let part = spots.iter().map(Spot::uses).sum::<u64>() / PARTS;
+    spots.sort_by(|a, b| a.0.cmp(&b.0));
+    for limit in [0, part] {
+        spots.dedup_by(|next, spot| {
+            let joins = next.0 == spot.0
+                || next.uses() + spot.uses() <= limit
+                    && keys::split(&next.key()).0 == keys::split(&spot.key()).0;
+            if joins {
+                // By chance and weight: or spots would creep towards small keys.
+                if rand::random_range(0..=next.uses() + spot.uses()) < next.uses() {
+                    std::mem::swap(&mut next.0, &mut spot.0);
+                }
+                (spot.1, spot.2) = (spot.1 + next.1, spot.2 + next.2);
+            }
+            joins
+        });
+    }
+    spots.sort_by_key(|spot| std::cmp::Reverse(spot.uses()));
+    spots.truncate(SPOTS_MAX);
+    spots
+}
+
+/// The keys of a table or index, from the least that was used to the greatest, in even bands.
+pub struct Strip {
+    pub owner: Owner,
+    /// Uses per second, by band and slot.
+    pub bands: Vec<[f64; SLOTS as usize]>,
+    /// The key with the most uses, and its part of all.
+    pub hottest: (Vec<u8>, f64),
+}
+
+/// The most used owners, in the order of their keys. `weight`: of a spot.
+pub fn strips(samples: &[Sample], period: Period, weight: impl Fn(&Spot) -> u64) -> Vec<Strip> {
+    let mut owners: BTreeMap<Owner, BTreeMap<Vec<u8>, Vec<(usize, f64)>>> = BTreeMap::new();
+    let first = period.first_slot();
+    for sample in samples {
+        let slot = period.slot_of(sample).saturating_sub(first).min(SLOTS - 1) as usize;
+        for spot in sample.spots.iter().filter(|spot| weight(spot) > 0) {
+            let key = spot.key();
+            owners
+                .entry(keys::split(&key).0)
+                .or_default()
+                .entry(key)
+                .or_default()
+                .push((slot, sample.per_second(weight(spot))));
+        }
+    }
+    // Its hum would be the brightest line of a cluster at rest.
+    owners.remove(&Owner::Catalog);
+    let sum = |uses: &Vec<(usize, f64)>| uses.iter().map(|(_, rate)| rate).sum::<f64>();
+    let mut owners: Vec<_> =
+        owners.into_iter().map(|(owner, keys)| (keys.values().map(sum).sum::<f64>(), owner, keys)).collect();
+    owners.sort_by(|a, b| b.0.total_cmp(&a.0));
+    owners.truncate(OWNERS_MAX);
+    owners.sort_by_key(|(_, owner, _)| *owner);
+    let count = (BANDS_MAX / owners.len().max(1)).min(BANDS_OF_OWNER_MAX);
+    let mut strips = Vec::new();
+    for (all, owner, keys) in owners {
+        // A scan from the very beginning says nothing of where keys are.
+        let mut real = keys.keys().filter(|key| !keys::split(key).1.is_empty()).map(Vec::as_slice);
+        let bounds = (real.clone().next().unwrap_or_default(), real.next_back().unwrap_or_default());
+        let mut strip =
+            Strip { owner, bands: vec![[0.0; SLOTS as usize]; count], hottest: (Vec::new(), 0.0) };
+        for (key, uses) in &keys {
+            let band = &mut strip.bands[((position(key, bounds) * count as f64) as usize).min(count - 1)];
+            uses.iter().for_each(|(slot, rate)| band[*slot] += rate);
+            if sum(uses) / all > strip.hottest.1 {
+                strip.hottest = (key.clone(), sum(uses) / all);
+            }
+        }
+        strips.push(strip);
+    }
+    strips
+}
+
+/// Between 0 at the least key and 1 at the greatest.
+fn position(key: &[u8], (least, greatest): (&[u8], &[u8])) -> f64 {
+    let common = least.iter().zip(greatest).take_while(|(a, b)| a == b).count();
+    let number =
+        |key: &[u8]| u64::from_be_bytes(std::array::from_fn(|at| key.get(common + at).copied().unwrap_or(0)));
+    number(key).saturating_sub(number(least)) as f64 / (number(greatest) - number(least)).max(1) as f64
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::history::PERIODS;
+
+    #[test]
+    fn a_hot_key_is_a_bright_line_where_it_lies() {
+        let spot = |row: u64, writes| {
+            Spot(format!("74{:016x}5f72{:016x}", 1u64 << 63 | 7, 1 << 63 | row), 0, writes)
+        };
+        let spots = condense((0..10_000).map(|row| spot(row, 1)).chain([spot(7_800, 5_000)]).collect());
+        assert!(spots.len() < SPOTS_MAX);
+        assert_eq!(spots.iter().map(Spot::uses).sum::<u64>(), 15_000);
+        let strips = strips(&[Sample { spots, ..Sample::default() }], PERIODS[0], Spot::uses);
+        let bright: Vec<usize> =
+            (0..BANDS_OF_OWNER_MAX).filter(|band| strips[0].bands[*band][0] > 2_000.0).collect();
+        assert_eq!((bright, &strips[0].hottest.0), (vec![12], &spot(7_800, 0).key()));
+    }
+}

@@ -1,0 +1,160 @@
+//! What has happened, kept in the cluster. Each [`Period`] is a ring of slots, `mconsole/h` period slot, to which all servers add: nothing grows,
+//! nothing has to be removed, and a page reads one ring.
+
+use std::collections::BTreeMap;
+
+use rutile_client::Client;
+use rutile_net::now_ms;
+use rutile_sql::Result;
+use rutile_sql::catalog::meta;
+use rutile_sql::monitor::statements::BUCKET_ENDS;
+use serde::{Deserialize, Serialize};
+
+use crate::heat::{self, Spot};
+
+/// Of a ring.
+pub const SLOTS: u64 = 90;
+/// The most costly ones of a slot.
+const STATEMENTS_MAX: usize = 25;
+
+/// How far a page looks back.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct Period {
+    pub name: &'static str,
+    pub slot_s: u64,
+}
+
+/// The shortest one first.
+pub const PERIODS: [Period; 4] = [
+    Period { name: "15m", slot_s: 10 },
+    Period { name: "3h", slot_s: 120 },
+    Period { name: "24h", slot_s: 960 },
+    Period { name: "7d", slot_s: 6720 },
+];
+
+/// Executions of statements.
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+pub struct Cost {
+    pub count: u64,
+    pub micros: u64,
+    pub errors: u64,
+    pub rows: u64,
+}
+
+impl std::ops::AddAssign for Cost {
+    fn add_assign(&mut self, more: Cost) {
+        self.count += more.count;
+        self.micros += more.micros;
+        self.errors += more.errors;
+        self.rows += more.rows;
+    }
+}
+
+/// What happened within some seconds.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Sample {
+    /// Seconds since 1970.
+    pub from_s: u64,
+    pub until_s: u64,
+    pub all: Cost,
+    /// Executions by the bucket of their time.
+    pub times: BTreeMap<usize, u64>,
+    pub statements: BTreeMap<u64, Cost>,
+    pub spots: Vec<Spot>,
+    /// The most that was seen.
+    pub used_bytes: Option<u64>,
+    pub regions_lacking_replicas: Option<u64>,
+}
+
+impl Sample {
+    fn add(&mut self, more: &Sample) {
+        (self.from_s, self.until_s) = (self.from_s.min(more.from_s), self.until_s.max(more.until_s));
+        self.all += more.all;
+        more.times.iter().for_each(|(bucket, count)| *self.times.entry(*bucket).or_default() += count);
+        more.statements.iter().for_each(|(id, cost)| *self.statements.entry(*id).or_default() += *cost);
+        self.spots.extend_from_slice(&more.spots);
+        self.used_bytes = self.used_bytes.max(more.used_bytes);
+        self.regions_lacking_replicas = self.regions_lacking_replicas.max(more.regions_lacking_replicas);
+        self.bound();
+    }
+
+    /// Leaves out what matters least.
+    pub fn bound(&mut self) {
+        self.statements =
+            costliest(std::mem::take(&mut self.statements), STATEMENTS_MAX).into_iter().collect();
+        self.spots = heat::condense(std::mem::take(&mut self.spots));
+    }
+
+    pub fn per_second(&self, count: u64) -> f64 {
+        count as f64 / self.until_s.saturating_sub(self.from_s).max(1) as f64
+    }
+
+    /// Seconds that this part of the executions did not exceed.
+    pub fn quantile(&self, part: f64) -> Option<f64> {
+        let mut left = self.times.values().sum::<u64>() as f64 * part;
+        let (bucket, _) = self.times.iter().find(|(_, count)| {
+            left -= **count as f64;
+            left <= 0.0
+        })?;
+        Some(*BUCKET_ENDS.get(*bucket)? as f64 / 1e12)
+    }
+
+    /// Adds it to its slot of each ring.
+    pub async fn record(&self, client: &Client) -> Result<()> {
+        for period in PERIODS {
+            let slot = period.slot_of(self);
+            meta::update(
+                client,
+                format!("{}{}", period.prefix(), slot % SLOTS).as_bytes(),
+                |known: Option<Sample>| {
+                    let Some(mut known) = known.filter(|known| period.slot_of(known) == slot) else {
+                        return Some(self.clone());
+                    };
+                    known.add(self);
+                    Some(known)
+                },
+            )
+            .await?;
+        }
+        Ok(())
+    }
+}
+
+/// So many, those that took the most time first.
+pub fn costliest(statements: BTreeMap<u64, Cost>, count: usize) -> Vec<(u64, Cost)> {
+    let mut statements: Vec<_> = statements.into_iter().collect();
+    statements.sort_by_key(|(_, cost)| std::cmp::Reverse(cost.micros));
+    statements.truncate(count);
+    statements
+}
+
+impl Period {
+    fn prefix(self) -> String {
+        format!("mconsole/h{}/", self.name)
+    }
+
+    /// Counted from 1970.
+    pub fn slot_of(self, sample: &Sample) -> u64 {
+        sample.until_s.saturating_sub(1) / self.slot_s
+    }
+
+    /// The oldest one that is shown now.
+    pub fn first_slot(self) -> u64 {
+        now_ms() / 1000 / self.slot_s + 1 - SLOTS
+    }
+
+    /// When a slot begins.
+    pub fn label(self, slot: u64) -> String {
+        crate::units::time(slot * self.slot_s, if self == PERIODS[3] { "%a %H:%M" } else { "%H:%M" })
+    }
+
+    /// The oldest first.
+    pub async fn read(self, client: &Client) -> Result<Vec<Sample>> {
+        let mut samples: Vec<Sample> = meta::all(client, self.prefix().as_bytes()).await?;
+        let first = self.first_slot();
+        samples.retain(|sample| (first..first + SLOTS).contains(&self.slot_of(sample)));
+        samples.sort_by_key(|sample| sample.until_s);
+        Ok(samples)
+    }
+}

@@ -1,0 +1,107 @@
+//! Machines and their processes, moves under way, regions.
+
+use std::collections::BTreeMap;
+
+use maud::{Markup, html};
+use rutile_proto::codec;
+use rutile_sql::catalog::model::InfoSchema;
+use rutile_sql::{Error, Result};
+
+use super::{Choices, Visit, table};
+use crate::servers::Entry;
+use crate::survey::{Map, Store};
+use crate::{keys, units};
+
+const REGIONS_PER_PAGE: i32 = 100;
+
+pub async fn page(visit: &Visit) -> Result<Markup> {
+    let (client, schema) = (&visit.console.instance.client, visit.console.instance.catalog.snapshot());
+    let from = match visit.choices.show.parse().ok().and_then(rutile_proto::ids::RegionId::new) {
+        Some(last) => client.pd().region_by_id(last).await?.map(|last| last.region.end_key),
+        None => None,
+    };
+    let (map, servers, regions) = tokio::join!(
+        Map::read(client),
+        Entry::all(&visit.console),
+        client.pd().scan_regions(from.unwrap_or_default(), Default::default(), REGIONS_PER_PAGE)
+    );
+    let (map, regions) = (map.map_err(Error::internal)?, regions?);
+    let rows = html! {
+        @for known in &regions {
+            tr {
+                td { (known.region.id) }
+                td { (bound(&known.region.start_key, &schema)) }
+                td {
+                    @for peer in &known.region.peers {
+                        @let leads = known.leader.is_some_and(|leader| leader.id == peer.id);
+                        span.chip.leads[leads] { "store " (peer.store_id) @if leads { ", leads" } }
+                    }
+                }
+            }
+        }
+    };
+    let next = regions
+        .last()
+        .filter(|last| !last.region.end_key.is_empty())
+        .map(|last| Choices { show: last.region.id.to_string(), ..Choices::default() });
+    Ok(html! {
+        .grid {
+            @for (machine, processes) in machines(&map, &servers) {
+                section.card { h2 { (machine) } @for process in processes { .process { (process) } } }
+            }
+        }
+        h2 { "Moves under way" }
+        (table("Moves", &["Operator"], &html! { @for one in &map.moves { tr { td { (one) } } } }, "Everything is where it should be."))
+        h2 { "Regions" }
+        (table("Regions", &["Region", "Begins at", "Replicas"], &rows, "None yet."))
+        @if let Some(next) = next { p { a href=(next.link("/cluster")) { "More regions" } } }
+    })
+}
+
+fn machines<'a>(map: &'a Map, servers: &'a [Entry]) -> BTreeMap<&'a str, Vec<Markup>> {
+    let mut machines: BTreeMap<&str, Vec<Markup>> = BTreeMap::new();
+    let mut add = |address: &'a str, name: String, state: Markup| {
+        let (machine, port) = address.rsplit_once(':').unwrap_or(("not seen yet", ""));
+        machines
+            .entry(machine)
+            .or_default()
+            .push(html! { b { (name) } span.quiet { " :" (port) " " } (state) });
+    };
+    for server in servers {
+        add(
+            &server.address,
+            "SQL server".to_owned(),
+            html! { span.chip { "connections: " (server.connections) } },
+        );
+    }
+    for (at, (name, address)) in map.members.iter().enumerate() {
+        add(
+            address,
+            format!("Placement driver {name}"),
+            html! { @if at == 0 { span.chip.leads { "leads" } } },
+        );
+    }
+    for Store { store, status } in &map.stores {
+        let [used, free] = [status.used_bytes, status.available_bytes];
+        let state = html! {
+            span.chip.(if store.state_name == "Up" { "well" } else { "problem" }) { (store.state_name) }
+            p { "Leads " (status.leader_count) " of its " (status.region_count) " regions" }
+            @if free > 0 {
+                label.quiet { progress value=(used) max=(used + free) {} " " (units::bytes(used as f64)) " used, " (units::bytes(free as f64)) " free" }
+            }
+        };
+        add(&store.address, format!("Store {}", store.id), state);
+    }
+    machines
+}
+
+fn bound(pd_key: &[u8], schema: &InfoSchema) -> String {
+    let key = codec::decode_bytes_exact(pd_key).unwrap_or_default();
+    // A table's very beginning counts for its rows.
+    let (owner, row) = (keys::split(&[&key[..], b"_r"].concat()).0, keys::row_number(&key, schema));
+    match row {
+        _ if pd_key.is_empty() => "the first key".to_owned(),
+        Some(row) => format!("{}, {row}", keys::name(owner, schema)),
+        None => keys::name(owner, schema),
+    }
+}

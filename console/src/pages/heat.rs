@@ -1,0 +1,53 @@
+//! Keys over time.
+
+use maud::{Markup, html};
+use rutile_client::Feature;
+use rutile_sql::Result;
+
+use super::Visit;
+use crate::heat::{self, Spot};
+use crate::history::SLOTS;
+use crate::{charts, keys, units};
+
+/// A key with such a part of its table's uses is named.
+const HOT: f64 = 0.1;
+
+pub async fn page(visit: &Visit) -> Result<Markup> {
+    let ((period, samples), instance) = (visit.history().await?, &visit.console.instance);
+    let (shown, weight): (&str, fn(&Spot) -> u64) = match visit.choices.show.as_str() {
+        "reads" => ("reads", |spot| spot.1),
+        "writes" => ("writes", |spot| spot.2),
+        _ => ("both", |spot| spot.1 + spot.2),
+    };
+    let (strips, schema) = (heat::strips(&samples, period, weight), instance.catalog.snapshot());
+    let top = strips.iter().flat_map(|strip| strip.bands.as_flattened()).copied().fold(0.0, f64::max);
+    Ok(html! {
+        .bar {
+            (visit.periods(period))
+            (visit.switch("Uses", &["both", "reads", "writes"], shown, |choices| &mut choices.show))
+            span.quiet { "0 " span.scale {} " " (units::count(top)) " keys per second" }
+        }
+        @if !instance.client.has(Feature::KeySamples) {
+            p.quiet { "These stores do not tell which keys are used." }
+        } @else if strips.is_empty() {
+            p.quiet { "No table was used in this time. The map grows every ten seconds." }
+        } @else {
+            .card.heat {
+                @for strip in &strips {
+                    @let (name, (key, part)) = (keys::name(strip.owner, &schema), &strip.hottest);
+                    p {
+                        b { (name) }
+                        @if *part >= HOT {
+                            br;
+                            span.quiet { ((part * 100.0).round()) " % at " (keys::row_number(key, &schema).unwrap_or_else(|| "one key".to_owned())) }
+                        }
+                    }
+                    (charts::heat(&name, strip, top))
+                }
+                span {}
+                .axis.quiet { @for slot in [0, SLOTS / 3, SLOTS / 3 * 2, SLOTS] { span { (period.label(period.first_slot() + slot)) } } }
+            }
+            p.quiet { "Keys ascend downwards. A bright line is a hot spot; a diagonal is a key that grows with time. A scan counts where it begins." }
+        }
+    })
+}

@@ -1,0 +1,79 @@
+//! Schema changes, imports, backups and restores.
+
+use maud::{Markup, html};
+use rutile_sql::Result;
+use rutile_sql::backup::log::Log;
+use rutile_sql::catalog::job::JobState;
+use rutile_sql::catalog::meta;
+use rutile_sql::catalog::task::Task;
+
+use super::{Visit, table};
+use crate::units;
+
+const SHOWN_MAX: usize = 30;
+const TITLES: [&str; 6] = ["Kind", "Of", "State", "Done", "Time left", "Begun (UTC)"];
+const TIME: &str = "%Y-%m-%d %H:%M:%S";
+
+fn row(
+    [kind, subject, state]: [&str; 3],
+    percent: Option<u64>,
+    left_s: Option<u64>,
+    begun_ms: u64,
+) -> Markup {
+    html! {
+        tr {
+            td { (kind) }
+            td { (subject) }
+            td { (state) }
+            td.unbroken { @if let Some(percent) = percent { label { progress value=(percent) max="100" {} " " (percent) " %" } } }
+            td { @if let Some(left_s) = left_s { (units::seconds(left_s.max(1) as f64)) } }
+            td.unbroken { (units::time(begun_ms / 1000, TIME)) }
+        }
+    }
+}
+
+pub async fn page(visit: &Visit) -> Result<Markup> {
+    let client = &visit.console.instance.client;
+    let snapshot = client.snapshot(client.timestamp().await?);
+    let (mut jobs, tasks, logs) =
+        tokio::try_join!(meta::jobs(&snapshot), Task::list(client), Log::list(client))?;
+    jobs.sort_by_key(|job| job.state.is_over());
+    let mut changes = html! {};
+    for job in jobs.iter().take(SHOWN_MAX) {
+        let progress = if job.state.is_over() { None } else { meta::progress(&snapshot, job.id).await? };
+        let (advance, state) = (
+            job.advance(progress.as_ref()),
+            if job.state == JobState::Done { Task::DONE } else { job.state.name() },
+        );
+        let subject = format!("{}.{}", job.database, job.table);
+        changes.0 += &row(
+            [&job.kind, subject.trim_end_matches('.'), state],
+            advance.percent,
+            advance.left,
+            job.created_ms as u64,
+        )
+        .0;
+    }
+    let tasks = html! {
+        @for task in tasks.iter().take(SHOWN_MAX) {
+            (row([&task.kind, &task.subject, task.state()], Some(task.percent()), task.seconds_left(), task.begun_ms))
+        }
+    };
+    let logs = html! {
+        @for log in &logs {
+            tr {
+                td { (log.subject()) }
+                td.unbroken { (units::time(log.until().physical_ms() / 1000, TIME)) }
+                td { (log.error.as_deref().unwrap_or("running")) }
+            }
+        }
+    };
+    Ok(html! {
+        h2 { "Imports, backups and restores" }
+        (table("Imports, backups and restores", &TITLES, &tasks, "None so far."))
+        h2 { "Continuous backups" }
+        (table("Continuous backups", &["Of", "Safe until (UTC)", "State"], &logs, "None: BACKUP DATABASE * TO '…' CONTINUOUS begins one."))
+        h2 { "Schema changes" }
+        (table("Schema changes", &TITLES, &changes, "None so far."))
+    })
+}

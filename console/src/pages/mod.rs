@@ -1,0 +1,271 @@
+//! The pages, and what they have in common.
+
+mod cluster;
+mod heat;
+mod jobs;
+mod overview;
+mod sessions;
+mod statements;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::{DefaultBodyLimit, FromRequestParts, Query, Request, State};
+use axum::http::request::Parts;
+use axum::http::uri::Authority;
+use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
+use axum::middleware::{self, Next};
+use axum::response::{Html, IntoResponse, Redirect, Response};
+use axum::routing::{get, post};
+use axum::{Extension, Form, Router};
+use maud::{DOCTYPE, Markup, html};
+use rutile_net::Caller;
+use rutile_sql::Result;
+use serde::Deserialize;
+
+use crate::Console;
+use crate::history::{PERIODS, Period, Sample};
+use crate::login::{self, Visitor};
+
+const PAGES: [(&str, &str); 6] = [
+    ("/", "Overview"),
+    ("/cluster", "Cluster"),
+    ("/heat", "Heat map"),
+    ("/statements", "Statements"),
+    ("/sessions", "Sessions"),
+    ("/jobs", "Jobs"),
+];
+const TIMEOUT: Duration = Duration::from_secs(10);
+const FORM_BYTES_MAX: usize = 1024;
+const POLICY: &str =
+    "default-src 'none'; style-src 'self'; img-src data:; form-action 'self'; frame-ancestors 'none'";
+
+pub fn router(console: Arc<Console>) -> Router {
+    Router::new()
+        .route("/", get(async |visit: Visit| visit.page(overview::page(&visit)).await))
+        .route("/cluster", get(async |visit: Visit| visit.page(cluster::page(&visit)).await))
+        .route("/heat", get(async |visit: Visit| visit.page(heat::page(&visit)).await))
+        .route("/statements", get(async |visit: Visit| visit.page(statements::page(&visit)).await))
+        .route(
+            "/sessions",
+            get(async |visit: Visit| visit.page(sessions::page(&visit)).await).post(sessions::end),
+        )
+        .route("/jobs", get(async |visit: Visit| visit.page(jobs::page(&visit)).await))
+        .route("/login", get(async || login_page(None)).post(log_in))
+        .route("/logout", post(async |State(console): State<Arc<Console>>| with_session(&console, "")))
+        .route("/style.css", get(async || ([(header::CONTENT_TYPE, "text/css")], include_str!("style.css"))))
+        .layer(DefaultBodyLimit::max(FORM_BYTES_MAX))
+        .layer(middleware::from_fn(guard))
+        .with_state(console)
+}
+
+/// Where the browser believes to be.
+fn site(uri: &Uri, headers: &HeaderMap) -> Option<Authority> {
+    uri.authority().cloned().or_else(|| headers.get(header::HOST)?.to_str().ok()?.parse().ok())
+}
+
+/// Other sites can neither post forms here nor show these pages.
+async fn guard(request: Request, next: Next) -> Response {
+    let headers = request.headers();
+    let told = |name| headers.get(name).map(|value| value.to_str().unwrap_or_default());
+    let is_own = match told("sec-fetch-site") {
+        Some(from) => from == "same-origin",
+        None => told("origin").is_none_or(|origin| {
+            site(request.uri(), request.headers()).is_some_and(|site| site == rutile_net::bare(origin))
+        }),
+    };
+    if request.method() == Method::POST && !is_own {
+        return (StatusCode::FORBIDDEN, "this form is of another site").into_response();
+    }
+    let mut response = next.run(request).await;
+    response.headers_mut().insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY));
+    response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    response
+}
+
+/// What stands behind `?`.
+#[derive(Clone, Default, Deserialize)]
+#[serde(default)]
+struct Choices {
+    period: String,
+    show: String,
+    live: String,
+}
+
+impl Choices {
+    fn link(&self, path: &str) -> String {
+        let given = [("period", &self.period), ("show", &self.show), ("live", &self.live)]
+            .into_iter()
+            .filter(|(_, value)| !value.is_empty());
+        let query: Vec<String> = given.map(|(name, value)| format!("{name}={value}")).collect();
+        if query.is_empty() { path.to_owned() } else { format!("{path}?{}", query.join("&")) }
+    }
+}
+
+/// A request of somebody who has logged in.
+struct Visit {
+    console: Arc<Console>,
+    visitor: Visitor,
+    path: String,
+    choices: Choices,
+}
+
+impl FromRequestParts<Arc<Console>> for Visit {
+    type Rejection = Redirect;
+
+    async fn from_request_parts(parts: &mut Parts, console: &Arc<Console>) -> Result<Visit, Redirect> {
+        let caller = parts.extensions.get().copied().ok_or_else(|| Redirect::to("/login"))?;
+        let visitor =
+            login::visitor(console, caller, &parts.headers).await.ok_or_else(|| Redirect::to("/login"))?;
+        let choices = Query::try_from_uri(&parts.uri).unwrap_or_default().0;
+        Ok(Visit { console: Arc::clone(console), visitor, path: parts.uri.path().to_owned(), choices })
+    }
+}
+
+impl Visit {
+    /// Of the period that was chosen; else of the last hours, or minutes while there are no hours yet.
+    async fn history(&self) -> Result<(Period, Vec<Sample>)> {
+        let (client, [minutes, hours, ..]) = (&self.console.instance.client, PERIODS);
+        let chosen = PERIODS.into_iter().find(|period| period.name == self.choices.period);
+        let samples = chosen.unwrap_or(hours).read(client).await?;
+        match chosen.is_none() && samples.iter().all(|sample| minutes.slot_of(sample) >= minutes.first_slot())
+        {
+            true => Ok((minutes, minutes.read(client).await?)),
+            false => Ok((chosen.unwrap_or(hours), samples)),
+        }
+    }
+
+    /// Links to this page with one choice changed.
+    fn switch(
+        &self,
+        label: &str,
+        names: &[&str],
+        current: &str,
+        choice: fn(&mut Choices) -> &mut String,
+    ) -> Markup {
+        let link = |name: &str| {
+            let mut choices = self.choices.clone();
+            name.clone_into(choice(&mut choices));
+            choices.link(&self.path)
+        };
+        html! {
+            nav.switch aria-label=(label) {
+                @for name in names { a href=(link(name)) aria-current=[(*name == current).then_some("true")] { (name) } }
+            }
+        }
+    }
+
+    fn periods(&self, current: Period) -> Markup {
+        self.switch("Period", &PERIODS.map(|period| period.name), current.name, |choices| &mut choices.period)
+    }
+
+    async fn page(&self, content: impl Future<Output = Result<Markup>>) -> Response {
+        let content = tokio::time::timeout(TIMEOUT, content)
+            .await
+            .map_err(|_| "The cluster does not answer.".to_owned())
+            .and_then(|made| made.map_err(|error| error.to_string()));
+        let status = if content.is_ok() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+        let title = PAGES.iter().find(|(path, _)| *path == self.path).map_or("", |(_, title)| title);
+        let is_live = !self.choices.live.is_empty();
+        let other = Choices { live: if is_live { "" } else { "on" }.to_owned(), ..self.choices.clone() };
+        let body = html! {
+            a.skip href="#main" { "Skip to the content" }
+            header {
+                strong { "Rutile" }
+                nav aria-label="Pages" {
+                    @for (path, title) in PAGES {
+                        a href=(self.choices.link(path)) aria-current=[(path == self.path).then_some("page")] { (title) }
+                    }
+                }
+                a href=(other.link(&self.path)) { @if is_live { "Stop updating" } @else { "Keep updating" } }
+                form method="post" action="/logout" { button { "Log out " (self.visitor.user) } }
+            }
+            main #main {
+                h1 { (title) }
+                @match content {
+                    Ok(content) => (content),
+                    Err(reason) => p.verdict.problem role="alert" { (reason) },
+                }
+            }
+        };
+        (status, document(title, is_live, &body)).into_response()
+    }
+}
+
+fn document(title: &str, is_live: bool, body: &Markup) -> Html<String> {
+    let all = html! {
+        (DOCTYPE)
+        html lang="en" {
+            head {
+                meta charset="utf-8";
+                meta name="viewport" content="width=device-width, initial-scale=1";
+                @if is_live { meta http-equiv="refresh" content="5"; }
+                title { (title) " · Rutile" }
+                link rel="icon" href="data:,";
+                link rel="stylesheet" href="/style.css";
+            }
+            body { (body) }
+        }
+    };
+    Html(all.into_string())
+}
+
+/// It scrolls by itself where the screen is narrow; `none` stands in the place of one without rows.
+fn table(label: &str, titles: &[&str], rows: &Markup, none: &str) -> Markup {
+    html! {
+        @if rows.0.is_empty() { p.quiet { (none) } } @else {
+            .card.scrolls tabindex="0" role="region" aria-label=(label) {
+                table { thead { tr { @for title in titles { th scope="col" { (title) } } } } tbody { (rows) } }
+            }
+        }
+    }
+}
+
+fn login_page(refusal: Option<String>) -> Html<String> {
+    let body = html! {
+        main.login {
+            h1 { "Rutile" }
+            form.card method="post" action="/login" {
+                p.quiet { "Log in with a MySQL account that has the PROCESS privilege." }
+                label { "User" input name="user" autocomplete="username" autocapitalize="none" required autofocus; }
+                label { "Password" input name="password" type="password" autocomplete="current-password"; }
+                @if let Some(refusal) = refusal { p.problem role="alert" { (refusal) } }
+                button { "Log in" }
+            }
+        }
+    };
+    document("Log in", false, &body)
+}
+
+#[derive(Deserialize)]
+struct Credentials {
+    user: String,
+    #[serde(default)]
+    password: String,
+}
+
+async fn log_in(
+    State(console): State<Arc<Console>>,
+    Extension(caller): Extension<Caller>,
+    uri: Uri,
+    headers: HeaderMap,
+    Form(given): Form<Credentials>,
+) -> Response {
+    let site = site(&uri, &headers);
+    match login::log_in(
+        &console,
+        caller,
+        site.as_ref().map_or("", Authority::host),
+        &given.user,
+        given.password,
+    )
+    .await
+    {
+        Ok(session) => with_session(&console, &session),
+        Err(error) => (StatusCode::UNAUTHORIZED, login_page(Some(error.to_string()))).into_response(),
+    }
+}
+
+fn with_session(console: &Console, session: &str) -> Response {
+    ([(header::SET_COOKIE, login::cookie(console, session))], Redirect::to("/")).into_response()
+}

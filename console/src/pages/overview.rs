@@ -1,0 +1,55 @@
+//! Is it well?
+
+use maud::{Markup, html};
+use rutile_sql::Result;
+
+use super::Visit;
+use crate::findings::{self, Level};
+use crate::history::Sample;
+use crate::survey::briefly;
+use crate::{charts, units};
+
+const CHARTS: [(&str, fn(&Sample) -> Option<f64>, fn(f64) -> String); 6] = [
+    ("Statements per second", |sample| Some(sample.per_second(sample.all.count)), units::count),
+    ("Latency, median", |sample| sample.quantile(0.5), units::seconds),
+    ("Latency, 99th percentile", |sample| sample.quantile(0.99), units::seconds),
+    ("Errors per second", |sample| Some(sample.per_second(sample.all.errors)), units::count),
+    ("Space used", |sample| Some(sample.used_bytes? as f64), units::bytes),
+    ("Regions that lack a replica", |sample| Some(sample.regions_lacking_replicas? as f64), units::count),
+];
+const FINDINGS_MAX: usize = 30;
+
+pub async fn page(visit: &Visit) -> Result<Markup> {
+    // What is wrong is told even if the history cannot be read.
+    let (survey, history) = tokio::join!(visit.console.recent_survey(), briefly(visit.history()));
+    let (found, stores) = (findings::of(&survey), &survey.map.stores);
+    let (class, verdict) = match found.first().map(|worst| worst.level) {
+        None => ("well", "All is well"),
+        Some(Level::Warning) => ("warning", "It works, but see to this"),
+        Some(Level::Problem) => ("problem", "It needs help"),
+    };
+    let up = stores.iter().filter(|store| store.store.state_name == "Up").count();
+    let free_bytes: u64 = stores.iter().map(|store| store.status.available_bytes).sum();
+    Ok(html! {
+        section.verdict.(class) {
+            h2 { (verdict) }
+            p {
+                "Stores up: " (up) " of " (stores.len())
+                @if let Some(regions) = survey.map.cluster.regions { " · " (regions) " regions · " (units::bytes(free_bytes as f64)) " free" }
+            }
+            @for finding in found.iter().take(FINDINGS_MAX) { p { b { (finding.what) } br; (finding.advice) } }
+        }
+        @if let Ok((period, samples)) = &history {
+            .bar { (visit.periods(*period)) span.quiet { "All SQL servers; times in UTC." } }
+            .grid {
+                @for (title, value, unit) in CHARTS {
+                    section.card {
+                        h2.quiet { (title) }
+                        p.figure { (samples.iter().rev().take(2).find_map(value).map_or_else(|| "–".to_owned(), unit)) }
+                        (charts::line(title, samples, *period, value, unit))
+                    }
+                }
+            }
+        }
+    })
+}

@@ -1,0 +1,101 @@
+//! What runs now, who waits for whom, and a way to end it.
+
+use axum::Form;
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Redirect, Response};
+use maud::{Markup, html};
+use rutile_net::Dial;
+use rutile_proto::kvrpcpb::{GetLockWaitInfoRequest, WaitForEntry};
+use rutile_proto::tikvpb::tikv_client::TikvClient;
+use rutile_sql::monitor::audit::Event;
+use rutile_sql::{Error, Result};
+
+use super::{Visit, table};
+use crate::keys;
+use crate::servers::{End, Entry, Session};
+use crate::survey::briefly;
+
+const ENDING: &str = "SUPER or CONNECTION_ADMIN";
+const SHOWN_MAX: usize = 100;
+
+async fn waits_at(address: String) -> Result<Vec<WaitForEntry>, axum::BoxError> {
+    let mut store = TikvClient::new(rutile_net::endpoint(&address)?.dial_lazy());
+    Ok(store.get_lock_wait_info(GetLockWaitInfoRequest::default()).await?.into_inner().entries)
+}
+
+pub async fn page(visit: &Visit) -> Result<Markup> {
+    let (instance, may_end) = (&visit.console.instance, visit.visitor.access.check_server(ENDING).is_ok());
+    let stores = briefly(instance.client.pd().all_stores()).await.unwrap_or_default();
+    let asked: Vec<_> = stores.into_iter().map(|store| briefly(waits_at(store.address))).collect();
+    let (servers, waits) = tokio::join!(Entry::all(&visit.console), futures::future::join_all(asked));
+    let (waits, schema): (Vec<WaitForEntry>, _) =
+        (waits.into_iter().flatten().flatten().collect(), instance.catalog.snapshot());
+    let mut all: Vec<(&Entry, &Session)> = servers
+        .iter()
+        .flat_map(|server| server.sessions.iter().map(move |session| (server, session)))
+        .collect();
+    all.sort_by_key(|(_, session)| std::cmp::Reverse(session.seconds));
+    let rows = html! {
+        @for (server, session) in all.iter().take(SHOWN_MAX) {
+            tr id={ (server.id) "-" (session.id) } {
+                td { b { (session.id) } " at " (server.address) br; span.quiet { (session.who) } }
+                td { (session.seconds) }
+                td {
+                    @if let Some(statement) = &session.statement { code { (statement) } br; span.quiet { (session.state) } }
+                    @else { span.quiet { "idle within a transaction" } }
+                }
+                td {
+                    @if let Some(wait) = waits.iter().find(|wait| Some(wait.txn) == session.transaction) {
+                        "waits for "
+                        @match all.iter().find(|(_, other)| other.transaction == Some(wait.wait_for_txn)) {
+                            Some((at, other)) => a href={ "#" (at.id) "-" (other.id) } { (other.id) " at " (at.address) },
+                            None => { "transaction " (wait.wait_for_txn) },
+                        }
+                        br;
+                        span.quiet { (keys::name(keys::split(&wait.key).0, &schema)) " " (keys::row_number(&wait.key, &schema).unwrap_or_default()) }
+                    }
+                    @let blocked = waits.iter().filter(|wait| Some(wait.wait_for_txn) == session.transaction).count();
+                    @if blocked > 0 { span.chip.problem { "blocks " (blocked) } }
+                }
+                td { @if may_end { (buttons(server, session)) } }
+            }
+        }
+    };
+    Ok(html! {
+        p.quiet { "Statements and open transactions; those of other SQL servers from their first full second on." }
+        (table("Sessions", &["Connection", "Seconds", "Runs", "Locks", "End"], &rows, "Nothing runs."))
+    })
+}
+
+fn buttons(server: &Entry, session: &Session) -> Markup {
+    html! {
+        form method="post" action="/sessions" {
+            input type="hidden" name="server" value=(server.id);
+            input type="hidden" name="connection" value=(session.id);
+            @if session.statement.is_some() { button name="whole" value="false" { "End statement" } " " }
+            button name="whole" value="true" { "End connection" }
+        }
+    }
+}
+
+pub async fn end(visit: Visit, Form(end): Form<End>) -> Response {
+    let (instance, visitor) = (&visit.console.instance, &visit.visitor);
+    let done = async {
+        visitor.access.check_server(ENDING)?;
+        end.ask(instance).await
+    }
+    .await;
+    let (error, statement) =
+        (done.as_ref().map_or_else(Error::code, |()| 0), format!("KILL {}", end.connection));
+    instance.audit.add(Event {
+        event: "console",
+        user: &visitor.user,
+        host: &visitor.host,
+        error,
+        statement: Some(&statement),
+    });
+    match done {
+        Ok(()) => Redirect::to("/sessions").into_response(),
+        Err(error) => (StatusCode::FORBIDDEN, error.to_string()).into_response(),
+    }
+}

@@ -1,0 +1,71 @@
+//! Statements by what they cost, with their plans.
+
+use std::collections::BTreeMap;
+
+use maud::{Markup, html};
+use rutile_sql::Result;
+use rutile_sql::catalog::meta;
+use rutile_sql::monitor::statements::PlanSample;
+
+use super::Visit;
+use crate::history::{Cost, costliest};
+use crate::recorder::Description;
+use crate::units;
+
+const SHOWN_MAX: usize = 25;
+
+pub async fn page(visit: &Visit) -> Result<Markup> {
+    let ((period, samples), client) = (visit.history().await?, &visit.console.instance.client);
+    let mut costs: BTreeMap<u64, Cost> = BTreeMap::new();
+    samples
+        .iter()
+        .flat_map(|sample| &sample.statements)
+        .for_each(|(id, cost)| *costs.entry(*id).or_default() += *cost);
+    let (costs, all_micros) =
+        (costliest(costs, SHOWN_MAX), samples.iter().map(|sample| sample.all.micros).sum::<u64>().max(1));
+    let keys = costs.iter().map(|(id, _)| Description::key(*id).into()).collect();
+    let found = client.snapshot(client.timestamp().await?).batch_get(keys).await?;
+    let described = costs.iter().filter_map(|(id, cost)| {
+        Some((meta::decode::<Description>(&[], found.get(&Description::key(*id)[..])?).ok()?, cost))
+    });
+    Ok(html! {
+        .bar { (visit.periods(period)) span.quiet { "By the time they took, on all SQL servers." } }
+        @if costs.is_empty() { p.quiet { "No statement ran in this time. They are added every ten seconds." } }
+        @for (at, (statement, cost)) in described.enumerate() {
+            details.card open[at == 0] {
+                summary {
+                    code { (statement.text) }
+                    span.facts {
+                        progress aria-label="Part of all time" value=(cost.micros) max=(all_micros) {}
+                        span { b { (units::seconds(cost.micros as f64 / 1e6)) } " in all" }
+                        span { b { (units::count(cost.count as f64)) } " times" }
+                        span { b { (units::seconds(cost.micros as f64 / 1e6 / cost.count as f64)) } " each" }
+                        span { b { (units::count(cost.rows as f64 / cost.count as f64)) } " rows read" }
+                        @if cost.errors > 0 { span.problem { (cost.errors) " failed" } }
+                        @if !statement.database.is_empty() { span { "in " (statement.database) } }
+                        @if statement.plans.len() > 1 { span.chip { (statement.plans.len()) " plans" } }
+                    }
+                }
+                (plans(&statement.plans))
+            }
+        }
+    })
+}
+
+fn plans(plans: &[PlanSample]) -> Markup {
+    let each = |plan: &PlanSample| plan.time.as_secs_f64() / plan.count as f64;
+    html! {
+        @if plans.is_empty() { p.quiet { "It has no plan." } }
+        .grid {
+            @for (at, plan) in plans.iter().enumerate() {
+                div {
+                    p {
+                        b { @if at == 0 { "Its plan" } @else if each(plan) > each(&plans[0]) { "A slower one" } @else { "A faster one" } }
+                        span.quiet { " " (units::seconds(each(plan))) ", seen " (units::time(plan.seen_ms / 1000, "%a %H:%M")) }
+                    }
+                    pre.scrolls { (plan.outline) }
+                }
+            }
+        }
+    }
+}

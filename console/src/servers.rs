@@ -1,0 +1,174 @@
+//! What SQL servers tell one another, `mconsole/s` id: how they are and what takes long there; and what they are asked to end.
+
+use std::time::Duration;
+
+use rutile_client::{Client, Timestamp};
+use rutile_net::{Vitals, now_ms};
+use rutile_sql::Result;
+use rutile_sql::catalog::meta;
+use rutile_sql::session::instance::Instance;
+use serde::{Deserialize, Serialize};
+
+use crate::Console;
+
+const PREFIX: &str = "mconsole/s";
+const TICK: Duration = Duration::from_secs(1);
+/// Between two entries while nothing takes long.
+const QUIET_TICKS: u64 = 10;
+/// A server that has been silent for so long is gone.
+const SILENCE_MS: u64 = 30_000;
+const SESSIONS_MAX: usize = 100;
+const TEXT_BYTES_MAX: usize = 500;
+
+/// A connection that runs a statement, or is within a transaction.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Session {
+    pub id: u64,
+    pub who: String,
+    pub seconds: u64,
+    pub state: String,
+    pub statement: Option<String>,
+    pub transaction: Option<u64>,
+}
+
+/// One SQL server.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Entry {
+    pub id: u64,
+    pub address: String,
+    pub vitals: Vitals,
+    /// Its clock, against that of the placement driver's leader.
+    pub ahead_ms: i64,
+    pub connections: usize,
+    /// The oldest first.
+    pub sessions: Vec<Session>,
+    /// By the cluster's clock.
+    noted_ms: u64,
+    ends: Vec<End>,
+}
+
+/// Ends a connection, or only its statement.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub struct End {
+    pub server: u64,
+    pub connection: u64,
+    pub whole: bool,
+}
+
+fn key(id: u64) -> Vec<u8> {
+    format!("{PREFIX}{id:x}").into_bytes()
+}
+
+impl End {
+    /// At once on this server, within a second on another.
+    pub async fn ask(self, instance: &Instance) -> Result<()> {
+        if self.server != instance.catalog.server_id() {
+            let asked = |entry: Entry| Entry { ends: [&entry.ends[..], &[self]].concat(), ..entry };
+            return meta::update(&instance.client, &key(self.server), |entry| entry.map(asked)).await;
+        }
+        match instance.connection(self.connection) {
+            Some(connection) if self.whole => connection.kill(),
+            Some(connection) => connection.kill_query(),
+            None => {}
+        }
+        Ok(())
+    }
+}
+
+/// Those of this server that have taken so long.
+fn sessions(instance: &Instance, seconds_min: u64) -> Vec<Session> {
+    let busy = instance
+        .processes()
+        .into_iter()
+        .filter(|process| process.info.is_some() || process.transaction.is_some());
+    let mut sessions: Vec<Session> = busy
+        .map(|process| Session {
+            id: process.id,
+            who: format!("{}@{}", process.user, process.host),
+            seconds: process
+                .transaction
+                .map_or(0, |ts| now_ms().saturating_sub(Timestamp(ts).physical_ms()) / 1000)
+                .max(process.seconds),
+            state: process.state.into_owned(),
+            statement: process.info.map(|text| text[..text.floor_char_boundary(TEXT_BYTES_MAX)].to_owned()),
+            transaction: process.transaction,
+        })
+        .filter(|session| session.seconds >= seconds_min)
+        .collect();
+    sessions.sort_by_key(|session| std::cmp::Reverse(session.seconds));
+    sessions.truncate(SESSIONS_MAX);
+    sessions
+}
+
+impl Entry {
+    fn own(console: &Console, sessions: Vec<Session>) -> Entry {
+        let (instance, addr) = (&console.instance, console.instance.config.addr);
+        let named = instance
+            .globals()
+            .get("hostname")
+            .filter(|_| addr.ip().is_unspecified())
+            .map(|name| format!("{}:{}", name.as_str(), addr.port()));
+        Entry {
+            id: instance.catalog.server_id(),
+            address: named.unwrap_or_else(|| addr.to_string()),
+            vitals: Vitals::own(),
+            ahead_ms: console.survey.lock().as_ref().map_or(0, |survey| survey.own_ahead_ms),
+            connections: instance.connection_count(),
+            sessions,
+            noted_ms: 0,
+            ends: Vec::new(),
+        }
+    }
+
+    /// Of the servers that live; the others' are removed.
+    pub async fn list(client: &Client) -> Result<Vec<Entry>> {
+        let (entries, now_ms) =
+            (meta::all::<Entry>(client, PREFIX.as_bytes()).await?, client.timestamp().await?.physical_ms());
+        let (live, gone): (Vec<_>, Vec<_>) =
+            entries.into_iter().partition(|entry| entry.noted_ms + SILENCE_MS > now_ms);
+        for entry in gone {
+            meta::update(client, &key(entry.id), |_| None::<Entry>).await?;
+        }
+        Ok(live)
+    }
+
+    /// This server as it is now, then the others if the cluster answers.
+    pub(crate) async fn all(console: &Console) -> Vec<Entry> {
+        let others = crate::survey::briefly(Entry::list(&console.instance.client)).await.unwrap_or_default();
+        let own = Entry::own(console, sessions(&console.instance, 0));
+        let id = own.id;
+        [own].into_iter().chain(others.into_iter().filter(|other| other.id != id)).collect()
+    }
+}
+
+/// Until the server stops.
+pub(crate) async fn keep_entry(console: &Console) {
+    let (instance, mut was_quiet) = (&console.instance, true);
+    for tick in 0.. {
+        let sessions = sessions(instance, 1);
+        let is_quiet = sessions.is_empty();
+        if (!is_quiet || !was_quiet || tick % QUIET_TICKS == 0)
+            && let Err(error) = tell(instance, Entry::own(console, sessions)).await
+        {
+            tracing::debug!(%error, "other consoles do not hear of this server");
+        }
+        was_quiet = is_quiet;
+        if instance.shutdown.run_until_cancelled(tokio::time::sleep(TICK)).await.is_none() {
+            break;
+        }
+    }
+    let _ = meta::update(&instance.client, &key(instance.catalog.server_id()), |_| None::<Entry>).await;
+}
+
+async fn tell(instance: &Instance, entry: Entry) -> Result<()> {
+    let (noted_ms, mut ends) = (instance.client.timestamp().await?.physical_ms(), Vec::new());
+    meta::update(&instance.client, &key(entry.id), |before: Option<Entry>| {
+        ends = before.map(|before| before.ends).unwrap_or_default();
+        Some(Entry { noted_ms, ..entry.clone() })
+    })
+    .await?;
+    for end in ends {
+        end.ask(instance).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,206 @@
+//! How the processes of a cluster are, as far as they answer.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use rutile_client::Client;
+use rutile_net::{Vitals, bare, http, now_ms};
+use rutile_proto::release::Release;
+use rutile_sql::backup::log::Log;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+
+use crate::Console;
+use crate::servers::Entry;
+
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The answer of one who may be away.
+pub(crate) async fn briefly<T>(asked: impl Future<Output = Result<T, impl ToString>>) -> Result<T, String> {
+    tokio::time::timeout(TIMEOUT, asked)
+        .await
+        .map_err(|_| "no answer".to_owned())?
+        .map_err(|error| error.to_string())
+}
+
+async fn get<T: DeserializeOwned>(address: &str, path: &str) -> Result<T, String> {
+    serde_json::from_value(briefly(http::call(address, "GET", path, None)).await?)
+        .map_err(|error| error.to_string())
+}
+
+/// As the placement driver's HTTP interface tells of it.
+#[derive(Default, Deserialize)]
+pub struct Store {
+    pub store: StoreMeta,
+    pub status: StoreStatus,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub struct StoreMeta {
+    pub id: u64,
+    pub address: String,
+    pub version: String,
+    pub state_name: String,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub struct StoreStatus {
+    pub capacity_bytes: u64,
+    pub available_bytes: u64,
+    pub used_bytes: u64,
+    pub leader_count: u64,
+    pub region_count: u64,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub struct Cluster {
+    /// PD tells none, nor the numbers below.
+    pub release: Option<String>,
+    pub regions: Option<u64>,
+    pub regions_lacking_replicas: Option<u64>,
+}
+
+/// What the placement driver knows.
+#[derive(Default)]
+pub struct Map {
+    /// Names and addresses, the leader's first.
+    pub members: Vec<(String, String)>,
+    pub stores: Vec<Store>,
+    pub cluster: Cluster,
+    /// Operators under way.
+    pub moves: Vec<String>,
+}
+
+impl Map {
+    pub(crate) async fn read(client: &Client) -> Result<Map, String> {
+        #[derive(Deserialize)]
+        struct Stores {
+            stores: Vec<Store>,
+        }
+        let mut told = briefly(client.pd().members()).await?;
+        let leader = told.leader.unwrap_or_default().name;
+        told.members.sort_by_key(|member| member.name != leader);
+        let members: Vec<_> = told
+            .members
+            .into_iter()
+            .map(|member| (member.name, member.client_urls.first().map_or("", |url| bare(url)).to_owned()))
+            .collect();
+        let (_, leader) = members.first().ok_or("it has no members")?;
+        let (stores, cluster, moves) = tokio::join!(
+            get::<Stores>(leader, "/pd/api/v1/stores"),
+            get(leader, "/pd/api/v1/cluster"),
+            get(leader, "/pd/api/v1/operators")
+        );
+        Ok(Map { members, stores: stores?.stores, cluster: cluster?, moves: moves.unwrap_or_default() })
+    }
+}
+
+/// A process that was asked.
+pub struct Process {
+    /// With its address.
+    pub name: String,
+    /// Or why it did not answer.
+    pub vitals: Result<Vitals, String>,
+    /// Its clock against that of the placement driver's leader, at least.
+    pub ahead_ms: i64,
+}
+
+impl Process {
+    async fn ask(name: String, address: &str) -> Process {
+        let before_ms = now_ms();
+        let asked = async {
+            match http::call(address, "GET", Vitals::PATH, None).await {
+                Ok(answer) => Ok(serde_json::from_value(answer).unwrap_or_default()),
+                // It is there, but older or of another make.
+                Err(http::Error::Refused(_)) => Ok(Vitals::default()),
+                Err(http::Error::Unreachable { reason, .. }) => Err(reason),
+            }
+        };
+        let vitals: Result<Vitals, String> = briefly(asked).await;
+        let told_ms = vitals
+            .as_ref()
+            .ok()
+            .map(|vitals| vitals.now_ms)
+            .filter(|told_ms| *told_ms > 0)
+            .unwrap_or(before_ms);
+        let ahead_ms = told_ms as i64 - told_ms.clamp(before_ms, now_ms().max(before_ms)) as i64;
+        Process { name: format!("{name} at {address}"), vitals, ahead_ms }
+    }
+}
+
+/// All of it, at one time.
+#[derive(Default)]
+pub struct Survey {
+    pub now_ms: u64,
+    pub map: Map,
+    pub processes: Vec<Process>,
+    pub logs: Vec<Log>,
+    /// Why there is no map.
+    pub no_driver: Option<String>,
+    /// Why nothing could be read from the stores.
+    pub no_catalog: Option<String>,
+    /// The clock of whoever has asked.
+    pub(crate) own_ahead_ms: i64,
+}
+
+impl Survey {
+    /// Takes a few seconds at most.
+    pub async fn take(client: &Client) -> Survey {
+        let map = match Map::read(client).await {
+            Ok(map) => map,
+            Err(reason) => return Survey { no_driver: Some(reason), ..Survey::default() },
+        };
+        let mut asked: Vec<_> = map
+            .members
+            .iter()
+            .map(|(name, address)| Process::ask(format!("placement driver {name}"), address))
+            .collect();
+        for Store { store, .. } in &map.stores {
+            if Release::of_store(&store.version) > Release::FIRST {
+                asked.push(Process::ask(format!("store {}", store.id), &store.address));
+            }
+        }
+        let (mut processes, servers, logs) =
+            tokio::join!(join_all(asked), briefly(Entry::list(client)), briefly(Log::list(client)));
+        let own_ahead_ms = -processes[0].ahead_ms;
+        processes
+            .iter_mut()
+            .filter(|process| process.vitals.is_ok())
+            .for_each(|process| process.ahead_ms += own_ahead_ms);
+        processes.extend(servers.into_iter().flatten().map(|entry| Process {
+            name: format!("SQL server at {}", entry.address),
+            vitals: Ok(entry.vitals),
+            ahead_ms: entry.ahead_ms,
+        }));
+        Survey {
+            now_ms: now_ms(),
+            map,
+            processes,
+            no_driver: None,
+            no_catalog: logs.as_ref().err().cloned(),
+            logs: logs.unwrap_or_default(),
+            own_ahead_ms,
+        }
+    }
+}
+
+impl Console {
+    pub(crate) async fn survey_anew(&self) -> Arc<Survey> {
+        let survey = Arc::new(Survey::take(&self.instance.client).await);
+        self.survey.lock().insert(survey).clone()
+    }
+
+    /// The last one, unless the recorder is stuck.
+    pub(crate) async fn recent_survey(&self) -> Arc<Survey> {
+        const AGE_MS_MAX: u64 = 12_000;
+        let known = self.survey.lock().clone().filter(|survey| survey.now_ms + AGE_MS_MAX > now_ms());
+        match known {
+            Some(survey) => survey,
+            None => self.survey_anew().await,
+        }
+    }
+}

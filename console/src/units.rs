@@ -1,0 +1,38 @@
+//! Numbers as people read them.
+
+/// Three digits, and the unit that fits; each is `step` times the one before.
+fn scaled(mut value: f64, step: f64, units: &[&str]) -> String {
+    let mut at = 0;
+    while value >= step && at + 1 < units.len() {
+        (value, at) = (value / step, at + 1);
+    }
+    let digits = if value >= 100.0 {
+        1.0
+    } else if value >= 10.0 {
+        10.0
+    } else {
+        100.0
+    };
+    format!("{}{}", (value * digits).round() / digits, units[at])
+}
+
+pub fn count(value: f64) -> String {
+    scaled(value, 1e3, &["", " k", " M", " G"])
+}
+
+pub fn bytes(value: f64) -> String {
+    scaled(value, 1024.0, &[" B", " KiB", " MiB", " GiB", " TiB"])
+}
+
+pub fn seconds(value: f64) -> String {
+    if value < 120.0 {
+        scaled(value * 1e6, 1e3, &[" µs", " ms", " s"])
+    } else {
+        scaled(value / 60.0, 60.0, &[" min", " h"])
+    }
+}
+
+/// Seconds since 1970, in UTC.
+pub fn time(unix_s: u64, format: &str) -> String {
+    chrono::DateTime::from_timestamp(unix_s as i64, 0).unwrap_or_default().format(format).to_string()
+}
