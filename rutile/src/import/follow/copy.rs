@@ -1,0 +1,190 @@
+//! All rows of a snapshot: copied, or compared.
+
+use futures::future::try_join_all;
+use mysql_async::prelude::Queryable;
+use mysql_async::{Conn, Row, Value};
+use parking_lot::Mutex;
+
+use super::Move;
+use super::position::Position;
+use super::source::Snapshot;
+use super::state::State;
+use super::table::Table;
+use crate::error::{Error, Result};
+use crate::import::load::{self, CHUNK_BYTES, TableLoad, TableName};
+use crate::import::values::Form;
+use crate::remote::quoted;
+
+async fn definition(source: &mut Conn, what: String) -> Result<String> {
+    Ok(source
+        .query_first(format!("SHOW CREATE {what}"))
+        .await?
+        .and_then(|row: Row| row.get(1))
+        .unwrap_or_default())
+}
+
+impl Move {
+    /// Definitions and rows. `again`: what is there is of an earlier try, whose snapshot is gone.
+    pub async fn copy(&self, target: &mut Conn, again: bool) -> Result<Position> {
+        let Snapshot { mut conns, position } = self.source.snapshot(self.jobs).await?;
+        let (tables, views) =
+            (self.source.tables(&mut conns[0], false).await?, self.source.tables(&mut conns[0], true).await?);
+        let databases = self.source.databases(&mut conns[0]).await?;
+        for (name, _) in tables.iter().chain(&views).filter(|_| !again) {
+            if Table::describe(target, name).await.is_ok() {
+                return Err(Error::Import(format!(
+                    "table {name} is here already: drop it, or follow other databases"
+                )));
+            }
+        }
+        target.query_drop(State::default().statement(&self.source.name())).await?;
+        for database in databases {
+            target
+                .query_drop(
+                    definition(&mut conns[0], format!("DATABASE IF NOT EXISTS {}", quoted(&database)))
+                        .await?,
+                )
+                .await?;
+        }
+        self.create(&mut conns[0], target, "TABLE", &tables).await?;
+        self.create(&mut conns[0], target, "VIEW", &views).await?;
+        self.name_what_stays(&mut conns[0]).await?;
+        self.progress.expect_bytes(tables.iter().map(|(_, bytes)| bytes).sum());
+        let left = Mutex::new(tables.iter());
+        let next = || left.lock().next();
+        try_join_all(conns.iter_mut().map(|source| async {
+            while let Some((name, _)) = next() {
+                self.copy_rows(source, name).await?;
+            }
+            Ok::<_, Error>(())
+        }))
+        .await?;
+        self.progress.say(&format!(
+            "copied {} rows of {} tables as of {position}",
+            self.progress.rows(),
+            tables.len()
+        ));
+        Ok(position)
+    }
+
+    /// Round by round: views may need one another.
+    async fn create(
+        &self,
+        source: &mut Conn,
+        target: &mut Conn,
+        kind: &str,
+        all: &[(TableName, u64)],
+    ) -> Result<()> {
+        let mut left: Vec<&TableName> = all.iter().map(|(name, _)| name).collect();
+        while !left.is_empty() {
+            let (count, mut failure) = (left.len(), None);
+            for name in std::mem::take(&mut left) {
+                let create = definition(source, format!("{kind} {}", name.quoted())).await?;
+                if let Err(error) = target
+                    .query_drop(format!(
+                        "USE {}; DROP {kind} IF EXISTS {}; {create}",
+                        quoted(&name.database),
+                        name.quoted()
+                    ))
+                    .await
+                {
+                    failure = Some(Error::Import(format!("{name}: {}", Error::from(error))));
+                    left.push(name);
+                }
+            }
+            if let Some(failure) = failure.filter(|_| left.len() == count) {
+                return Err(failure);
+            }
+        }
+        Ok(())
+    }
+
+    async fn name_what_stays(&self, source: &mut Conn) -> Result<()> {
+        for kind in ["trigger", "routine", "event"] {
+            let found: Vec<(String, String)> = source
+                .query(format!("SELECT {kind}_schema, {kind}_name FROM information_schema.{kind}s"))
+                .await?;
+            for (database, name) in found.iter().filter(|(database, _)| self.source.follows(database)) {
+                self.progress.say(&format!("warning: {kind} {database}.{name} does not come along"));
+            }
+        }
+        Ok(())
+    }
+
+    async fn copy_rows(&self, source: &mut Conn, name: &TableName) -> Result<()> {
+        let mut target = self.connect().await?;
+        let table = Table::describe(&mut target, name).await?;
+        let mut columns = table.stored().map(|column| column.name.clone()).collect();
+        let forms = load::forms_of(&mut target, name, &mut columns).await?;
+        let statement = load::statement(name, &columns, &forms, "utf8mb4", false);
+        let mut load = TableLoad::begin(target, statement, name.clone(), columns, forms, false);
+        let mut rows = source.query_iter(table.select()).await?;
+        while let Some(row) = rows.next().await? {
+            let before = load.lines.len();
+            append_line(row, &load.forms, &mut load.lines);
+            self.progress.add_bytes((load.lines.len() - before) as u64);
+            if load.lines.len() >= CHUNK_BYTES && !load.send().await {
+                break;
+            }
+        }
+        let (rows, warnings) = load.finish().await?;
+        warnings.iter().for_each(|warning| self.progress.say(&format!("warning: {warning}")));
+        self.progress.add_rows(rows);
+        Ok(())
+    }
+
+    /// Both connections see their side as of the same position.
+    pub async fn compare(&self, mut source: Conn, mut target: Conn) -> Result<()> {
+        let (tables, mut rows, mut differing) =
+            (self.source.tables(&mut source, false).await?, 0, Vec::new());
+        for (name, _) in &tables {
+            let select = Table::describe(&mut target, name).await?.select();
+            let (there, here) =
+                tokio::try_join!(checksum(&mut source, &select), checksum(&mut target, &select))?;
+            rows += there.0;
+            differing
+                .extend((there != here).then(|| format!("{name} ({} rows there, {} here)", there.0, here.0)));
+        }
+        if !differing.is_empty() {
+            return Err(Error::Import(format!("checksums DIFFER: {}", differing.join(", "))));
+        }
+        self.progress.say(&format!("checksums agree: {rows} rows of {} tables", tables.len()));
+        Ok(())
+    }
+}
+
+fn append_line(row: Row, forms: &[Form], line: &mut Vec<u8>) {
+    for (value, form) in row.unwrap().into_iter().zip(forms) {
+        match (value, form) {
+            (Value::Bytes(bytes), Form::Bytes | Form::Bits) => line.extend(hex::encode(bytes).bytes()),
+            (Value::Bytes(text), _) => {
+                for byte in text {
+                    match byte {
+                        b'\\' => line.extend(b"\\\\"),
+                        b'\t' => line.extend(b"\\t"),
+                        b'\n' => line.extend(b"\\n"),
+                        _ => line.push(byte),
+                    }
+                }
+            }
+            _ => line.extend(b"\\N"),
+        }
+        line.push(b'\t');
+    }
+    line.pop();
+    line.push(b'\n');
+}
+
+/// The number of rows, and a sum of them that their order does not change.
+async fn checksum(conn: &mut Conn, select: &str) -> Result<(u64, u64)> {
+    let add = |(count, sum): (u64, u64), row: Row| {
+        let mut digest = crc64fast::Digest::new();
+        for value in row.unwrap() {
+            let bytes = if let Value::Bytes(bytes) = &value { Some(&bytes[..]) } else { None };
+            digest.write(&bytes.map_or(usize::MAX, <[u8]>::len).to_le_bytes());
+            digest.write(bytes.unwrap_or_default());
+        }
+        (count + 1, sum.wrapping_add(digest.sum64()))
+    };
+    Ok(conn.query_fold(select, (0, 0), add).await?)
+}

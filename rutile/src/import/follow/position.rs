@@ -1,0 +1,123 @@
+//! Where in a binlog something is. Pure.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+/// Behind some transactions. GTIDs are the same on all replicas of a source.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Position {
+    /// Of a MySQL without GTIDs: a file and an offset.
+    File(String, u64),
+    /// By server: runs of numbers, first and last.
+    Mysql(BTreeMap<String, Vec<(u64, u64)>>),
+    /// By domain: server and number of the last one.
+    Mariadb(BTreeMap<u32, (u32, u64)>),
+}
+
+fn parts(set: &str) -> impl Iterator<Item = &str> {
+    set.split(',').map(str::trim).filter(|part| !part.is_empty())
+}
+
+impl Position {
+    /// `uuid:1-5:7,…`; none of a set with tags.
+    pub fn of_mysql(set: &str) -> Option<Position> {
+        let run = |run: &str| {
+            let (first, last) = run.split_once('-').unwrap_or((run, run));
+            Some((first.parse().ok()?, last.parse().ok()?))
+        };
+        let server = |part: &str| {
+            let (server, runs) = part.split_once(':')?;
+            Some((server.to_owned(), runs.split(':').map(run).collect::<Option<_>>()?))
+        };
+        parts(set).map(server).collect::<Option<_>>().map(Position::Mysql)
+    }
+
+    /// `0-1-25,…`
+    pub fn of_mariadb(set: &str) -> Option<Position> {
+        let domain = |part: &str| {
+            let mut numbers = part.split('-');
+            Some((
+                numbers.next()?.parse().ok()?,
+                (numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?),
+            ))
+        };
+        parts(set).map(domain).collect::<Option<_>>().map(Position::Mariadb)
+    }
+
+    /// Goes behind `more`, if that is of the same kind.
+    pub fn add(&mut self, more: &Position) {
+        match (self, more) {
+            (Position::File(file, offset), Position::File(next, at))
+                if (next.len(), next, at) > (file.len(), file, offset) =>
+            {
+                (*file, *offset) = (next.clone(), *at)
+            }
+            (Position::Mariadb(domains), Position::Mariadb(more)) => {
+                for (domain, gtid) in more {
+                    domains
+                        .entry(*domain)
+                        .and_modify(|last| *last = std::cmp::max_by_key(*last, *gtid, |gtid| gtid.1))
+                        .or_insert(*gtid);
+                }
+            }
+            (Position::Mysql(servers), Position::Mysql(more)) => {
+                for (server, more) in more {
+                    let runs = servers.entry(server.clone()).or_default();
+                    runs.extend(more);
+                    runs.sort_unstable();
+                    runs.dedup_by(|next, run| {
+                        let touches = next.0 <= run.1 + 1;
+                        if touches {
+                            run.1 = run.1.max(next.1);
+                        }
+                        touches
+                    });
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Whether it has all of `other`.
+    pub fn has(&self, other: &Position) -> bool {
+        let mut both = self.clone();
+        both.add(other);
+        both == *self && std::mem::discriminant(self) == std::mem::discriminant(other)
+    }
+}
+
+/// As its server writes it.
+impl std::fmt::Display for Position {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let parts: Vec<String> = match self {
+            Position::File(file, offset) => vec![format!("{file}:{offset}")],
+            Position::Mysql(servers) => servers
+                .iter()
+                .map(|(server, runs)| {
+                    runs.iter().fold(server.clone(), |text, (first, last)| format!("{text}:{first}-{last}"))
+                })
+                .collect(),
+            Position::Mariadb(domains) => domains
+                .iter()
+                .map(|(domain, (server, number))| format!("{domain}-{server}-{number}"))
+                .collect(),
+        };
+        f.write_str(&parts.join(","))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_gap_is_missing_until_it_is_filled() {
+        let set = |text| Position::of_mysql(text).unwrap();
+        let mut at = set("a:1-5:7,\nb:1");
+        assert!(at.has(&set("a:2-5")) && !at.has(&set("a:1-7")));
+        at.add(&set("a:6"));
+        assert_eq!(at.to_string(), "a:1-7,b:1-1");
+        assert!(Position::File("log.1000000".into(), 4).has(&Position::File("log.999999".into(), 900)));
+    }
+}

@@ -1,0 +1,312 @@
+//! Does to the target what the binlog says, in its order. Several of the source's transactions make one here; none is cut in two.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use futures::TryStreamExt;
+use mysql_async::binlog::RowsEventFlags;
+use mysql_async::binlog::events::{Event, EventData, QueryEvent, RowsEventData, StatusVarVal};
+use mysql_async::prelude::Queryable;
+use mysql_async::{BinlogStream, Conn};
+use rutile_expr::types::Collation;
+use rutile_sql::monitor::secrets;
+use rutile_sql::parser::ast::{ObjectName, Statement};
+use rutile_sql::parser::lexer::{Lexer, Tok};
+use rutile_sql::parser::{ParseOptions, parse_one};
+use tokio::time::{Instant, timeout_at};
+
+use super::Move;
+use super::position::Position;
+use super::state::State;
+use super::table::Table;
+use crate::error::{Error, Result};
+use crate::import::load::TableName;
+use crate::remote::{literal, quoted};
+
+/// The source's transactions of so long are committed together.
+const ROUND: Duration = Duration::from_millis(100);
+/// A source that sends no sign of life for so long is connected to again.
+const SILENCE_MAX: Duration = Duration::from_secs(30);
+/// Statements that are sent together.
+const SENT_BYTES: usize = 256 << 10;
+const MARIADB_GTID_EVENT: u8 = 162;
+/// Kinds of events that change rows in a way that is not followed: an incident, XA, tagged GTIDs, and MariaDB's packed ones.
+const REFUSED_EVENTS: [u8; 11] = [26, 38, 39, 42, 165, 166, 167, 168, 169, 170, 171];
+
+pub struct Replay<'a> {
+    of: &'a Move,
+    target: Conn,
+    binlog: BinlogStream,
+    /// Behind the last whole transaction.
+    pub position: Position,
+    /// Where it will be behind the one that is read.
+    next: Position,
+    file: String,
+    is_within: bool,
+    was_changing: bool,
+    checks_keys: bool,
+    heard: Instant,
+    tables: HashMap<TableName, Table>,
+    /// Not sent yet.
+    sql: String,
+    pub rows: u64,
+    /// When the source did the last thing that is here, by its clock.
+    pub done_s: Option<u32>,
+}
+
+fn unreadable(error: std::io::Error) -> Error {
+    Error::Import(format!("the binlog cannot be read: {error}"))
+}
+
+impl<'a> Replay<'a> {
+    pub async fn open(
+        of: &'a Move,
+        mut target: Conn,
+        position: Position,
+        was_changing: bool,
+    ) -> Result<Replay<'a>> {
+        target.query_drop("SET autocommit = 0").await?;
+        let binlog = of.source.binlog(&position).await?;
+        Ok(Replay {
+            of,
+            target,
+            binlog,
+            next: position.clone(),
+            position,
+            file: String::new(),
+            is_within: false,
+            was_changing,
+            checks_keys: false,
+            heard: Instant::now(),
+            tables: HashMap::new(),
+            sql: String::new(),
+            rows: 0,
+            done_s: None,
+        })
+    }
+
+    /// Takes what comes within a moment, but nothing behind `until`, and commits it.
+    pub async fn round(&mut self, until: Option<&Position>) -> Result<()> {
+        let (end, before) = (Instant::now() + ROUND, self.position.clone());
+        while self.is_within || Instant::now() < end && !until.is_some_and(|until| self.position.has(until)) {
+            match timeout_at(Instant::now() + ROUND, self.binlog.try_next()).await {
+                Ok(event) => {
+                    self.take(
+                        &event?
+                            .ok_or_else(|| Error::Connection("the source has ended its binlog".to_owned()))?,
+                    )
+                    .await?;
+                    self.heard = Instant::now();
+                }
+                Err(_) if self.heard.elapsed() > SILENCE_MAX => {
+                    return Err(Error::Connection("the source is silent".to_owned()));
+                }
+                Err(_) => {}
+            }
+        }
+        if self.position != before {
+            self.commit(false).await?;
+        }
+        Ok(())
+    }
+
+    async fn send(&mut self) -> Result<()> {
+        if !self.sql.is_empty() {
+            self.target.query_drop(std::mem::take(&mut self.sql)).await?;
+        }
+        Ok(())
+    }
+
+    async fn commit(&mut self, is_changing: bool) -> Result<()> {
+        self.sql +=
+            &State { position: Some(self.position.clone()), is_changing }.statement(&self.of.source.name());
+        self.sql += "; COMMIT";
+        self.send().await
+    }
+
+    async fn take(&mut self, event: &Event) -> Result<()> {
+        let (header, kind) = (event.header(), event.header().event_type_raw());
+        if REFUSED_EVENTS.contains(&kind) {
+            return Err(Error::Import(format!(
+                "behind {} comes what cannot be followed, such as XA (event {kind})",
+                self.position
+            )));
+        }
+        self.next.add(&Position::File(self.file.clone(), header.log_pos().into()));
+        if self.is_within {
+            self.done_s = self.done_s.max(Some(header.timestamp()));
+        }
+        match event.read_data().map_err(unreadable)? {
+            Some(EventData::RotateEvent(next)) => self.file = next.name().into_owned(),
+            Some(EventData::GtidEvent(gtid)) => {
+                self.next.add(&Position::Mysql(
+                    [(uuid::Uuid::from_bytes(gtid.sid()).to_string(), vec![(gtid.gno(), gtid.gno())])].into(),
+                ));
+                return Ok(());
+            }
+            None if kind == MARIADB_GTID_EVENT => {
+                let mut data = mysql_common::io::ParseBuf(event.data());
+                let (number, domain, is_alone) =
+                    (data.eat_u64_le(), data.eat_u32_le(), data.eat_u8() & 1 != 0);
+                self.next.add(&Position::Mariadb([(domain, (header.server_id(), number))].into()));
+                self.is_within = !is_alone;
+                return Ok(());
+            }
+            Some(EventData::XidEvent(_)) => self.is_within = false,
+            Some(EventData::RowsEvent(rows)) => self.change_rows(&rows).await?,
+            Some(EventData::QueryEvent(query)) => self.statement(&query, header.timestamp()).await?,
+            Some(EventData::FormatDescriptionEvent(_) | EventData::PreviousGtidsEvent(_)) => {}
+            _ => return Ok(()),
+        }
+        if !self.is_within {
+            self.position.clone_from(&self.next);
+        }
+        Ok(())
+    }
+
+    async fn change_rows(&mut self, event: &RowsEventData<'_>) -> Result<()> {
+        let map = self
+            .binlog
+            .get_tme(event.table_id())
+            .ok_or_else(|| Error::Import("the binlog has rows of no table".to_owned()))?;
+        let name =
+            TableName { database: map.database_name().into_owned(), table: map.table_name().into_owned() };
+        if !self.of.source.follows(&name.database) {
+            return Ok(());
+        }
+        if !self.tables.contains_key(&name) {
+            self.tables.insert(name.clone(), Table::describe(&mut self.target, &name).await?);
+        }
+        let checks_keys =
+            !self.of.source.logs_cascades && !event.flags().contains(RowsEventFlags::NO_FOREIGN_KEY_CHECKS);
+        if std::mem::replace(&mut self.checks_keys, checks_keys) != checks_keys {
+            self.sql += &format!("SET foreign_key_checks = {checks_keys};");
+        }
+        self.rows += self.tables[&name]
+            .replay(event, map, &mut self.sql)
+            .map_err(|error| Error::Import(format!("{name}: {error}")))?;
+        if self.sql.len() > SENT_BYTES {
+            self.send().await?;
+        }
+        Ok(())
+    }
+
+    async fn statement(&mut self, query: &QueryEvent<'_>, time_s: u32) -> Result<()> {
+        // So MySQL ends what CREATE TABLE … SELECT has made.
+        let (text, schema) = (
+            query.query_raw().strip_suffix(b" START TRANSACTION").unwrap_or(query.query_raw()),
+            query.schema(),
+        );
+        let shown: String = String::from_utf8_lossy(&secrets::masked(text)).chars().take(200).collect();
+        let (settings, options) = settings(query, time_s);
+        let parsed = parse_one(text, options).ok().map(|parsed| parsed.statement);
+        let databases = match &parsed {
+            Some(Statement::Begin(_) | Statement::Commit(_)) => {
+                self.is_within = matches!(parsed, Some(Statement::Begin(_)));
+                return Ok(());
+            }
+            Some(Statement::Savepoint(_) | Statement::RollbackTo(_)) => {
+                self.sql += &format!("{shown};");
+                return Ok(());
+            }
+            Some(
+                Statement::Insert(_) | Statement::Update(_) | Statement::Delete(_) | Statement::Rollback(_),
+            ) => {
+                return Err(Error::Import(format!(
+                    "a session of the source does not have binlog_format = 'ROW': {shown}"
+                )));
+            }
+            Some(statement) => databases_of(statement, &schema),
+            // The target says what it lacks.
+            None if is_about_tables(text) => vec![&*schema],
+            None => Vec::new(),
+        };
+        if databases.is_empty() {
+            self.of.progress.say(&format!("left out: {shown}"));
+        }
+        if !databases.iter().any(|database| database.is_empty() || self.of.source.follows(database)) {
+            return Ok(());
+        }
+        self.commit(true).await?;
+        self.tables.clear();
+        let mut conn = self.of.connect().await?;
+        // It may be one that is not followed, or is about to be made.
+        let _ = conn.query_drop(format!("USE {}", quoted(&schema))).await;
+        conn.query_drop(settings).await?;
+        match (conn.query_drop(text).await.map_err(Error::from), std::mem::take(&mut self.was_changing)) {
+            (Err(Error::Import(why)), true) => {
+                self.of.progress.say(&format!("warning: taken for done: {shown}: {why}"))
+            }
+            (Err(Error::Import(why)), false) => {
+                return Err(Error::Import(format!(
+                    "{shown}: {why}. Make that change here by hand; the same command then goes on behind it"
+                )));
+            }
+            (done, _) => done?,
+        }
+        Ok(())
+    }
+}
+
+/// What of the source's session decides what a change of the schema does.
+fn settings(query: &QueryEvent<'_>, time_s: u32) -> (String, ParseOptions) {
+    /// REAL_AS_FLOAT, PIPES_AS_CONCAT, ANSI_QUOTES and NO_BACKSLASH_ESCAPES: the same bits everywhere.
+    const MODES: [(u64, &str); 4] =
+        [(1, "REAL_AS_FLOAT"), (2, "PIPES_AS_CONCAT"), (4, "ANSI_QUOTES"), (1 << 20, "NO_BACKSLASH_ESCAPES")];
+    let (mut set, mut options) = (format!("SET timestamp = {time_s}"), ParseOptions::default());
+    for variable in query.status_vars().iter() {
+        match variable.get_value() {
+            Ok(StatusVarVal::SqlMode(mode)) => {
+                let names: Vec<_> =
+                    MODES.iter().filter(|(bit, _)| mode.0 & bit != 0).map(|(_, name)| *name).collect();
+                set += &format!(", sql_mode = '{}'", names.join(","));
+                options.ansi_quotes = names.contains(&"ANSI_QUOTES");
+            }
+            Ok(StatusVarVal::Microseconds(micros)) => set += &format!(", timestamp = {time_s}.{micros:06}"),
+            Ok(StatusVarVal::TimeZone(zone)) => set += &format!(", time_zone = {}", literal(&zone.as_str())),
+            Ok(StatusVarVal::Charset { charset_client, collation_server, .. }) => {
+                set.extend(
+                    Collation::from_id(charset_client)
+                        .map(|of| format!(", character_set_client = '{}'", of.charset().name())),
+                );
+                set.extend(
+                    Collation::from_id(collation_server)
+                        .map(|of| format!(", collation_server = '{}'", of.name())),
+                );
+            }
+            _ => {}
+        }
+    }
+    (set, options)
+}
+
+/// Whose schema a statement changes.
+fn databases_of<'a>(statement: &'a Statement, current: &'a str) -> Vec<&'a str> {
+    let names: Vec<&ObjectName> = match statement {
+        Statement::CreateDatabase(create) => return vec![&create.name],
+        Statement::AlterDatabase(alter) => return vec![alter.name.as_deref().unwrap_or(current)],
+        Statement::DropDatabase(drop) => return vec![&drop.name],
+        Statement::CreateTable(create) => vec![&create.name],
+        Statement::CreateView(create) => vec![&create.name],
+        Statement::AlterTable(alter) => vec![&alter.table],
+        Statement::CreateIndex(create) => vec![&create.table],
+        Statement::DropIndex(drop) => vec![&drop.table],
+        Statement::TruncateTable(name) => vec![name],
+        Statement::DropTable(drop) | Statement::DropView(drop) => drop.names.iter().collect(),
+        Statement::RenameTable(pairs) => pairs.iter().flat_map(|(from, to)| [from, to]).collect(),
+        _ => Vec::new(),
+    };
+    names.iter().map(|name| name.schema.as_deref().unwrap_or(current)).collect()
+}
+
+/// Of a statement that cannot be parsed.
+fn is_about_tables(text: &[u8]) -> bool {
+    let mut lexer = Lexer::new(text, false, true);
+    let mut words =
+        std::iter::repeat_with(|| lexer.next_token()).take_while(|token| token.kind == Tok::Word).take(4);
+    words.any(|word| {
+        ["TABLE", "INDEX", "DATABASE", "SCHEMA"]
+            .iter()
+            .any(|kind| kind.as_bytes().eq_ignore_ascii_case(&text[word.start..word.end]))
+    })
+}

@@ -1,0 +1,170 @@
+//! The MySQL or MariaDB that is left.
+
+use std::collections::HashMap;
+
+use mysql_async::prelude::Queryable;
+use mysql_async::{BinlogStream, BinlogStreamRequest, Conn, Opts, OptsBuilder, Row, Sid};
+
+use super::position::Position;
+use super::table::SESSION;
+use crate::error::{Error, Result};
+use crate::import::load::TableName;
+use crate::remote::Server;
+
+const OWN_DATABASES: [&str; 5] =
+    ["information_schema", "mysql", "performance_schema", "sys", super::state::DATABASE];
+/// Variables, if the server has them, and what they must be.
+const NEEDED: [(&str, &str); 5] = [
+    ("log_bin", "ON"),
+    ("binlog_format", "ROW"),
+    ("binlog_row_image", "FULL"),
+    ("binlog_row_value_options", ""),
+    ("log_bin_compress", "OFF"),
+];
+
+pub struct Source {
+    pub server: Server,
+    /// None means all.
+    databases: Vec<String>,
+    is_mariadb: bool,
+    has_gtids: bool,
+    /// What foreign keys do to children is in the binlog; InnoDB leaves that to the replica.
+    pub logs_cascades: bool,
+}
+
+/// Transactions that all see the source as it was at one position.
+pub struct Snapshot {
+    pub conns: Vec<Conn>,
+    pub position: Position,
+}
+
+impl Source {
+    pub async fn open(url: &str) -> Result<Source> {
+        // Not in the parser's words: they may quote the password.
+        let options = Opts::from_url(url)
+            .map_err(|_| Error::Config("--follow reads mysql://user@host:port/[database,…]".to_owned()))?;
+        let databases =
+            options.db_name().into_iter().flat_map(|names| names.split(',')).map(str::to_owned).collect();
+        let password =
+            options.pass().map(str::to_owned).or_else(|| std::env::var("RUTILE_SOURCE_PASSWORD").ok());
+        let server =
+            Server(OptsBuilder::from_opts(options).pass(password).max_allowed_packet(Some(1 << 30)).into());
+        let variables: HashMap<String, Option<String>> =
+            server.connect("").await?.query("SHOW GLOBAL VARIABLES").await?.into_iter().collect();
+        let value = |name: &str| variables.get(name).and_then(Option::as_deref);
+        if let Some((name, wanted)) =
+            NEEDED.iter().find(|(name, wanted)| value(name).is_some_and(|is| is != *wanted))
+        {
+            return Err(Error::Import(format!(
+                "{} cannot be followed: set {name} = '{wanted}' there",
+                server.address()
+            )));
+        }
+        Ok(Source {
+            server,
+            databases,
+            is_mariadb: value("gtid_binlog_pos").is_some(),
+            has_gtids: value("gtid_mode") == Some("ON"),
+            logs_cascades: value("innodb_native_foreign_keys") == Some("OFF"),
+        })
+    }
+
+    /// Without credentials.
+    pub fn name(&self) -> String {
+        format!("mysql://{}/{}", self.server.address(), self.databases.join(","))
+    }
+
+    pub fn follows(&self, database: &str) -> bool {
+        if self.databases.is_empty() {
+            !OWN_DATABASES.contains(&database)
+        } else {
+            self.databases.iter().any(|name| name == database)
+        }
+    }
+
+    pub async fn databases(&self, conn: &mut Conn) -> Result<Vec<String>> {
+        let all: Vec<String> = conn.query("SHOW DATABASES").await?;
+        match self.databases.iter().find(|name| !all.contains(name)) {
+            Some(name) => Err(Error::Import(format!("{} has no database {name}", self.server.address()))),
+            None => Ok(all.into_iter().filter(|name| self.follows(name)).collect()),
+        }
+    }
+
+    /// Views, or tables with about their bytes; the largest first.
+    pub async fn tables(&self, conn: &mut Conn, views: bool) -> Result<Vec<(TableName, u64)>> {
+        let asked = "SELECT table_schema, table_name, CAST(IFNULL(data_length, 0) AS UNSIGNED) FROM information_schema.tables \
+                     WHERE (table_type = 'VIEW') = ? ORDER BY 3 DESC";
+        let all = conn
+            .exec_map(asked, (views,), |(database, table, bytes)| (TableName { database, table }, bytes))
+            .await?;
+        Ok(all.into_iter().filter(|(name, _)| self.follows(&name.database)).collect())
+    }
+
+    /// Behind all that is written.
+    pub async fn end(&self, conn: &mut Conn) -> Result<Position> {
+        let position = if self.is_mariadb {
+            conn.query_first("SELECT @@gtid_binlog_pos")
+                .await?
+                .and_then(|set: String| Position::of_mariadb(&set))
+        } else {
+            let asked = if conn.server_version() < (8, 2, 0) {
+                "SHOW MASTER STATUS"
+            } else {
+                "SHOW BINARY LOG STATUS"
+            };
+            conn.query_first(asked).await?.and_then(|row: Row| {
+                let gtids =
+                    row.get(4).filter(|_| self.has_gtids).and_then(|set: String| Position::of_mysql(&set));
+                gtids.or_else(|| Some(Position::File(row.get(0)?, row.get(1)?)))
+            })
+        };
+        position.ok_or_else(|| Error::Import("the source does not tell where its binlog ends".to_owned()))
+    }
+
+    /// Writers wait for the moment that this takes, five seconds at most.
+    pub async fn snapshot(&self, count: usize) -> Result<Snapshot> {
+        let (mut lock, mut conns) = (self.server.connect("").await?, Vec::new());
+        for _ in 0..count {
+            let mut conn = self.server.connect("").await?;
+            conn.query_drop(format!("{SESSION}, net_write_timeout = 3600")).await?;
+            conns.push(conn);
+        }
+        let locked = lock.query_drop("SET lock_wait_timeout = 5; FLUSH TABLES WITH READ LOCK").await;
+        locked.map_err(|error| Error::Import(format!("the source cannot be held still for a moment, which needs RELOAD and no long statement: {error}")))?;
+        for conn in &mut conns {
+            hold_still(conn).await?;
+        }
+        let position = self.end(&mut lock).await?;
+        lock.query_drop("UNLOCK TABLES").await?;
+        Ok(Snapshot { conns, position })
+    }
+
+    /// What comes behind a position; a sign of life each second.
+    pub async fn binlog(&self, from: &Position) -> Result<BinlogStream> {
+        let mut conn = self.server.connect("").await?;
+        conn.query_drop("SET @master_heartbeat_period = 1000000000, @source_heartbeat_period = 1000000000, net_write_timeout = 3600").await?;
+        let request = BinlogStreamRequest::new(uuid::Uuid::new_v4().as_fields().0 | 1 << 30).with_pos(4);
+        let request = match from {
+            Position::File(file, offset) => request.with_filename(file.as_bytes()).with_pos(*offset),
+            Position::Mysql(_) => request.with_gtid().with_gtid_set(
+                from.to_string()
+                    .split(',')
+                    .filter_map(|server| server.parse::<Sid>().ok())
+                    .collect::<Vec<_>>(),
+            ),
+            Position::Mariadb(_) => {
+                conn.query_drop(format!(
+                    "SET @mariadb_slave_capability = 4, @slave_connect_state = '{from}'"
+                ))
+                .await?;
+                request
+            }
+        };
+        Ok(conn.get_binlog_stream(request).await?)
+    }
+}
+
+/// From now on a connection sees everything as it is now.
+pub async fn hold_still(conn: &mut Conn) -> Result<()> {
+    Ok(conn.query_drop("SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ; START TRANSACTION WITH CONSISTENT SNAPSHOT").await?)
+}
