@@ -1,0 +1,51 @@
+//! A stopped member goes on although most of the others are lost for good.
+
+use std::path::Path;
+
+use prost::Message as _;
+use rutile_proto::metapb::{NodeState, Store, StoreState};
+
+use crate::cluster::STORE_PREFIX;
+use crate::members::{MemberRecord, Members, RECORD_PREFIX};
+use crate::replicated::Replicated;
+use crate::replicated::command::SystemBatch;
+use crate::{Config, Result, id_alloc, tso};
+
+/// Beyond what the others may have given out without this member.
+const ID_LEAP: u64 = 100_000_000;
+
+/// Makes the member in `dir` the only one: the others are refused until they are replaced. So are all stores but `stores`, if any are named.
+pub fn recover(dir: &Path, stores: &[u64]) -> Result<()> {
+    let members = Members::of_dir(dir)?;
+    let config = Config { data_dir: dir.to_owned(), ..Config::default() };
+    let _lock = super::lock_dir(&config)?;
+    Replicated::go_on_alone(&dir.join("raft"), members.raft_id(), |state| {
+        let number = |key| {
+            state.system_get(key).and_then(|value| value[..].try_into().ok()).map_or(0, u64::from_be_bytes)
+        };
+        let window_end_ms = number(tso::WINDOW_KEY).max(rutile_net::now_ms() + config.tso_window_ms);
+        let mut batch = SystemBatch::default()
+            .put(tso::WINDOW_KEY, window_end_ms.to_be_bytes().to_vec())
+            .put(id_alloc::RESERVED_KEY, (number(id_alloc::RESERVED_KEY) + ID_LEAP).to_be_bytes().to_vec());
+        for member in members.others() {
+            let key = [RECORD_PREFIX, member.name.as_bytes()].concat();
+            let known =
+                state.system_get(&key).and_then(|known| MemberRecord::decode(known).ok()).unwrap_or_default();
+            batch = batch
+                .put(key, MemberRecord { incarnation: 0, version: String::new(), ..known }.encode_to_vec());
+        }
+        for (key, value) in state.system_scan(STORE_PREFIX) {
+            if let Some(store) =
+                Store::decode(value).ok().filter(|store| !stores.is_empty() && !stores.contains(&store.id))
+            {
+                let gone = Store {
+                    state: StoreState::Tombstone.into(),
+                    node_state: NodeState::Removed.into(),
+                    ..store
+                };
+                batch = batch.put(key, gone.encode_to_vec());
+            }
+        }
+        batch
+    })
+}
