@@ -10,7 +10,9 @@ ENV CARGO_TARGET_DIR=/target
 RUN cargo build --profile dist --locked --workspace --bin rutile
 
 FROM debian:bookworm-slim
-RUN useradd --system --create-home --home-dir /var/lib/rutile rutile
+# For buckets.
+COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
+RUN useradd --system --uid 999 --create-home --home-dir /var/lib/rutile rutile
 COPY --from=build /target/dist/rutile /usr/local/bin/rutile
 USER rutile
 WORKDIR /var/lib/rutile
@@ -19,4 +21,4 @@ VOLUME /var/lib/rutile
 EXPOSE 4000 10080 2379 2380 20160 20180
 STOPSIGNAL SIGTERM
 ENTRYPOINT ["rutile"]
-CMD ["playground", "--host", "0.0.0.0", "--data-dir", "/var/lib/rutile/data"]
+CMD ["playground", "--insecure", "--host", "0.0.0.0", "--data-dir", "/var/lib/rutile/data"]

@@ -16,7 +16,8 @@ setup-bench:
 build:
 	cargo build --release --locked --workspace
 
-run: setup ## build and start a database, and print how to connect
+run: ## build and start a database, and print how to connect
+	@scripts/setup.sh run
 	cargo build --release --locked --workspace --bin rutile
 	@exec $(CARGO_TARGET_DIR)/release/rutile playground $(RUN_ARGS)
 
@@ -52,6 +53,7 @@ bench: setup-bench ## sysbench beside MariaDB (and a MySQL given as MYSQL_PEER=h
 	scripts/bench-rows.sh
 	scripts/bench-ddl.sh
 	scripts/bench-raw.sh
+	scripts/bench-operating.sh
 
 bench-tpch: setup-bench ## the 22 queries of TPC-H beside MariaDB, answers compared with DuckDB's: make bench-tpch TPCH_SCALE=1
 	cargo build --release --locked --workspace --bin rutile
@@ -63,6 +65,7 @@ soak: build ## long runs: faults and schema changes for an hour each (FAULT_SECO
 	FAULTS=$${ROUNDS:-200} FAULT_SECONDS=$${FAULT_SECONDS:-3600} KILLS=10 SCALE_OUT_REGIONS=150 \
 		cargo test --release --locked --workspace --test fault -- --nocapture --test-threads 1
 	SCHEMA_SOAK_SECONDS=$${SCHEMA_SOAK_SECONDS:-3600} cargo test --release --locked --workspace --test schema_soak -- --nocapture --test-threads 1
+	PORT_FUZZ_SECONDS=$${PORT_FUZZ_SECONDS:-3600} cargo test --release --locked --workspace --test operating -- strangers --nocapture
 	LINEAR_SEEDS=$$(seq -s, 1 $${SEEDS:-100}) cargo test --release --locked --workspace --test store -- linear:: --nocapture
 
 dist:

@@ -1,4 +1,5 @@
 # README's three machines as containers: three placement drivers, three stores, two SQL servers.
+# They have a network of their own and no certificates; deploy/kubernetes.yaml shows the same with them.
 #   docker compose up -d --build
 #   mysql -h 127.0.0.1 -P 4000 -u root -p     (the second SQL server: -P 4001)
 # Root's password is $RUTILE_ROOT_PASSWORD at the first start; if that is empty: docker compose logs | grep "Password of root"
@@ -25,38 +26,38 @@ x-sql: &sql
 services:
   pd1:
     <<: *pd
-    command: pd --name pd1 --data-dir data --client-addr 0.0.0.0:2379 --advertise-client-addr pd1:2379 --peer-addr 0.0.0.0:2380 --initial-cluster pd1=http://pd1:2380,pd2=http://pd2:2380,pd3=http://pd3:2380
+    command: pd --insecure --name pd1 --data-dir data --client-addr 0.0.0.0:2379 --advertise-client-addr pd1:2379 --peer-addr 0.0.0.0:2380 --initial-cluster pd1=http://pd1:2380,pd2=http://pd2:2380,pd3=http://pd3:2380
     ports: ["127.0.0.1:2379:2379"]
     volumes: ["pd1:/var/lib/rutile"]
   pd2:
     <<: *pd
-    command: pd --name pd2 --data-dir data --client-addr 0.0.0.0:2379 --advertise-client-addr pd2:2379 --peer-addr 0.0.0.0:2380 --initial-cluster pd1=http://pd1:2380,pd2=http://pd2:2380,pd3=http://pd3:2380
+    command: pd --insecure --name pd2 --data-dir data --client-addr 0.0.0.0:2379 --advertise-client-addr pd2:2379 --peer-addr 0.0.0.0:2380 --initial-cluster pd1=http://pd1:2380,pd2=http://pd2:2380,pd3=http://pd3:2380
     volumes: ["pd2:/var/lib/rutile"]
   pd3:
     <<: *pd
-    command: pd --name pd3 --data-dir data --client-addr 0.0.0.0:2379 --advertise-client-addr pd3:2379 --peer-addr 0.0.0.0:2380 --initial-cluster pd1=http://pd1:2380,pd2=http://pd2:2380,pd3=http://pd3:2380
+    command: pd --insecure --name pd3 --data-dir data --client-addr 0.0.0.0:2379 --advertise-client-addr pd3:2379 --peer-addr 0.0.0.0:2380 --initial-cluster pd1=http://pd1:2380,pd2=http://pd2:2380,pd3=http://pd3:2380
     volumes: ["pd3:/var/lib/rutile"]
 
   kv1:
     <<: *rutile
-    command: kv --data-dir data --addr 0.0.0.0:20160 --advertise-addr kv1:20160 --status-addr 0.0.0.0:20180 --pd pd1:2379,pd2:2379,pd3:2379
+    command: kv --insecure --data-dir data --addr 0.0.0.0:20160 --advertise-addr kv1:20160 --status-addr 0.0.0.0:20180 --pd pd1:2379,pd2:2379,pd3:2379
     volumes: ["kv1:/var/lib/rutile"]
   kv2:
     <<: *rutile
-    command: kv --data-dir data --addr 0.0.0.0:20160 --advertise-addr kv2:20160 --status-addr 0.0.0.0:20180 --pd pd1:2379,pd2:2379,pd3:2379
+    command: kv --insecure --data-dir data --addr 0.0.0.0:20160 --advertise-addr kv2:20160 --status-addr 0.0.0.0:20180 --pd pd1:2379,pd2:2379,pd3:2379
     volumes: ["kv2:/var/lib/rutile"]
   kv3:
     <<: *rutile
-    command: kv --data-dir data --addr 0.0.0.0:20160 --advertise-addr kv3:20160 --status-addr 0.0.0.0:20180 --pd pd1:2379,pd2:2379,pd3:2379
+    command: kv --insecure --data-dir data --addr 0.0.0.0:20160 --advertise-addr kv3:20160 --status-addr 0.0.0.0:20180 --pd pd1:2379,pd2:2379,pd3:2379
     volumes: ["kv3:/var/lib/rutile"]
 
   sql1:
     <<: *sql
-    command: sql --addr 0.0.0.0:4000 --status-addr 0.0.0.0:10080 --pd pd1:2379,pd2:2379,pd3:2379
+    command: sql --insecure --addr 0.0.0.0:4000 --status-addr 0.0.0.0:10080 --pd pd1:2379,pd2:2379,pd3:2379
     ports: ["127.0.0.1:4000:4000", "127.0.0.1:10080:10080"]
   sql2:
     <<: *sql
-    command: sql --addr 0.0.0.0:4000 --status-addr 0.0.0.0:10080 --pd pd1:2379,pd2:2379,pd3:2379
+    command: sql --insecure --addr 0.0.0.0:4000 --status-addr 0.0.0.0:10080 --pd pd1:2379,pd2:2379,pd3:2379
     ports: ["127.0.0.1:4001:4000"]
 
 volumes:

@@ -1,6 +1,6 @@
 //! Compiles the `.proto` files without protoc.
 
-const PACKAGES: [&str; 15] = [
+const PACKAGES: [&str; 17] = [
     "metapb",
     "errorpb",
     "kvrpcpb",
@@ -15,6 +15,8 @@ const PACKAGES: [&str; 15] = [
     "mvccpb",
     "etcdserverpb",
     "health",
+    "meta_storagepb",
+    "resource_manager",
     "import_sstpb",
 ];
 

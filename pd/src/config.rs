@@ -22,6 +22,8 @@ pub struct Config {
     pub peer_addr: String,
     /// `name=http://host:port,…` of all members; empty = this one alone.
     pub initial_cluster: String,
+    /// With an empty data directory: take the place of the member of this name, whose directory is lost for good.
+    pub replace: bool,
     /// Without news of a leader for this to twice this time, another member stands for election.
     pub election_timeout_ms: u64,
     /// How far ahead of the clock the timestamp window is persisted.
@@ -45,6 +47,7 @@ impl Default for Config {
             advertise_client_addr: String::new(),
             peer_addr: "127.0.0.1:2380".into(),
             initial_cluster: String::new(),
+            replace: false,
             election_timeout_ms: 600,
             tso_window_ms: 3_000,
             replicas_max: 3,
@@ -64,7 +67,7 @@ impl Config {
         } else {
             &self.advertise_client_addr
         };
-        format!("http://{addr}")
+        rutile_net::url(addr)
     }
 
     /// Whether there are other members.

@@ -10,7 +10,7 @@ use crate::error::{Error, Result};
 use crate::replicated::Replicated;
 use crate::replicated::command::SystemBatch;
 
-const RESERVED_KEY: &[u8] = b"id/reserved";
+pub(crate) const RESERVED_KEY: &[u8] = b"id/reserved";
 const BATCH: u64 = 128;
 
 /// Gives out ids.

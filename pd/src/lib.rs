@@ -19,4 +19,4 @@ pub mod tso;
 
 pub use config::Config;
 pub use error::{Error, Result};
-pub use server::{PdService, Server};
+pub use server::{PdService, Server, recover};

@@ -1,7 +1,8 @@
 //! Who belongs to the placement driver: the configured list, and what each member says of itself.
 //!
 //! The list is fixed when a data directory is made. A member that disagrees with it, comes from another cluster, or lost its
-//! directory is refused: a member that forgot its votes could elect a leader without acknowledged writes.
+//! directory is refused: a member that forgot its votes could elect a leader without acknowledged writes. A successor has its name and seat, but
+//! a raft id of its own, which is larger than those before it.
 
 use std::path::Path;
 
@@ -11,6 +12,7 @@ use rutile_proto::pdpeerpb::Introduction;
 
 use crate::config::Config;
 use crate::error::{Error, Result};
+use crate::replicated::SEATS;
 
 /// Where a directory says whose it is.
 const FILE: &str = "member.toml";
@@ -20,7 +22,7 @@ pub const RECORD_PREFIX: &[u8] = b"member/";
 /// One of the configured members.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// Its id in the raft group: its place in the list sorted by name, from 1.
+    /// Its seat, and the raft id of the first one there: its place in the list sorted by name, from 1.
     pub raft_id: u64,
     /// Its name.
     pub name: String,
@@ -40,6 +42,20 @@ pub struct MemberRecord {
     /// Of the program.
     #[prost(string, tag = "3")]
     pub version: String,
+    /// Its raft id if it has replaced a member, else 0.
+    #[prost(uint64, tag = "4")]
+    pub successor_id: u64,
+    /// Where the other members find it.
+    #[prost(string, tag = "5")]
+    pub peer_url: String,
+}
+
+impl MemberRecord {
+    /// Whether somebody of this name is that member, or a later one in its place.
+    #[must_use]
+    pub fn admits(&self, incarnation: u64, successor_id: u64) -> bool {
+        incarnation == self.incarnation || successor_id > self.successor_id
+    }
 }
 
 /// All members, and which of them this is.
@@ -49,6 +65,8 @@ pub struct Members {
     own: usize,
     /// Of this member's directory.
     pub incarnation: u64,
+    /// This member's raft id if it has replaced another, else 0.
+    pub successor_id: u64,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -57,6 +75,8 @@ struct Identity {
     name: String,
     members: String,
     incarnation: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    successor_id: Option<u64>,
 }
 
 impl Members {
@@ -68,7 +88,8 @@ impl Members {
             let Some((name, url)) = part.split_once('=').filter(|(name, _)| !name.is_empty()) else {
                 return fail(format!("initial-cluster must read name=http://host:port,…, not \"{part}\""));
             };
-            let url = url.trim_end_matches('/');
+            // Whether TLS is spoken is not said here, and may change.
+            let url = url.trim_end_matches('/').replacen("https://", "http://", 1);
             if url
                 .strip_prefix("http://")
                 .is_none_or(|address| !address.contains(':') || address.contains('/'))
@@ -78,7 +99,7 @@ impl Members {
             if all.iter().any(|m: &Member| m.name == name || m.peer_url == url) {
                 return fail(format!("initial-cluster names {name} or {url} twice"));
             }
-            all.push(Member { raft_id: 0, name: name.into(), peer_url: url.into() });
+            all.push(Member { raft_id: 0, name: name.into(), peer_url: url });
         }
         if all.is_empty() {
             all.push(Member { raft_id: 0, name: config.name.clone(), peer_url: config.peer_url() });
@@ -93,7 +114,9 @@ impl Members {
         let Some(own) = all.iter().position(|member| member.name == config.name) else {
             return fail(format!("initial-cluster does not name this member, \"{}\"", config.name));
         };
-        Ok(Members { all, own, incarnation: 0 })
+        let successor_id =
+            if config.replace && all.len() > 1 { rutile_net::now_ms() * SEATS + all[own].raft_id } else { 0 };
+        Ok(Members { all, own, incarnation: 0, successor_id })
     }
 
     /// Makes the directory this member's, or refuses one that is another's.
@@ -120,6 +143,7 @@ impl Members {
         if identity.members != members && (!alone(&identity.members) || self.is_group()) {
             return refuse(&identity.members, &members);
         }
+        self.successor_id = identity.successor_id.unwrap_or(0);
         self.incarnation =
             u64::from_str_radix(&identity.incarnation, 16).map_err(|e| corrupt(e.to_string()))?;
         Ok(())
@@ -138,6 +162,7 @@ impl Members {
             name: self.me().name.clone(),
             members,
             incarnation: format!("{:016x}", self.incarnation),
+            successor_id: Some(self.successor_id).filter(|id| *id != 0),
         };
         let text = toml::to_string(&identity).map_err(|e| Error::Config(e.to_string()))?;
         let temporary = path.with_extension("tmp");
@@ -151,6 +176,23 @@ impl Members {
     #[must_use]
     pub fn me(&self) -> &Member {
         &self.all[self.own]
+    }
+
+    /// This member's id in the raft group.
+    #[must_use]
+    pub fn raft_id(&self) -> u64 {
+        self.successor_id.max(self.me().raft_id)
+    }
+
+    /// As a directory knows them.
+    pub fn of_dir(dir: &Path) -> Result<Self> {
+        let path = dir.join(FILE);
+        let text = std::fs::read_to_string(&path).map_err(Error::io(path))?;
+        let Identity { name, members, .. } =
+            toml::from_str(&text).map_err(|e| Error::Config(e.to_string()))?;
+        let mut members = Members::parse(&Config { name, initial_cluster: members, ..Config::default() })?;
+        members.claim(dir)?;
+        Ok(members)
     }
 
     /// All members by name.
@@ -168,7 +210,7 @@ impl Members {
     /// A member by its raft id.
     #[must_use]
     pub fn by_raft_id(&self, raft_id: u64) -> Option<&Member> {
-        self.all.iter().find(|member| member.raft_id == raft_id)
+        self.all.iter().find(|member| member.raft_id == raft_id % SEATS)
     }
 
     /// Whether there is more than one.
@@ -193,7 +235,11 @@ impl Members {
     ) -> std::result::Result<(), String> {
         let (me, name) = (&self.me().name, &other.name);
         let list = self.list();
-        if other.members != list {
+        // A successor may be at another address.
+        let names = other.members.split(',').filter_map(|member| member.split('=').next());
+        let has_moved = (self.successor_id != 0 || other.successor_id != 0)
+            && names.eq(self.all.iter().map(|member| &member.name));
+        if other.members != list && !has_moved {
             return Err(format!("member {name} has initial-cluster {}, but {me} has {list}", other.members));
         }
         if name == me || !self.all.iter().any(|member| member.name == *name) {
@@ -206,9 +252,9 @@ impl Members {
             ));
         }
         match known {
-            Some(known) if known.incarnation != other.incarnation => Err(format!(
+            Some(known) if !known.admits(other.incarnation, other.successor_id) => Err(format!(
                 "member {name} has another data directory than before: a member that lost its directory cannot \
-                 come back; restore it from a copy"
+                 come back; start one in its place on an empty directory, with --replace"
             )),
             _ => Ok(()),
         }

@@ -33,6 +33,10 @@ pub struct Metrics {
     pub operators_running: IntGaugeVec,
     /// Stores by state; set when metrics are asked for.
     pub store_states: IntGaugeVec,
+    /// Room of each store; set when metrics are asked for.
+    pub store_bytes: IntGaugeVec,
+    /// Regions with too few replicas that are up; set when metrics are asked for.
+    pub regions_unwell: IntGauge,
     /// Numbers of the raft group by name; set when metrics are asked for.
     pub raft: IntGaugeVec,
 }
@@ -95,6 +99,11 @@ impl Metrics {
                 &["kind"],
             )?,
             store_states: gauges("rutile_pd_store_states", "Stores by state", &["state"])?,
+            store_bytes: gauges("rutile_pd_store_bytes", "Room of the stores", &["store", "kind"])?,
+            regions_unwell: gauge(
+                "rutile_pd_regions_lacking_replicas",
+                "Regions with too few replicas that are up",
+            )?,
             raft: gauges("rutile_pd_raft", "Numbers of the raft group of the members", &["name"])?,
             registry,
         })

@@ -17,7 +17,7 @@ use crate::error::{Error, Result};
 use crate::replicated::Replicated;
 use crate::replicated::command::{Op, Outcome, SystemBatch};
 
-const WINDOW_KEY: &[u8] = b"tso/window_end_ms";
+pub(crate) const WINDOW_KEY: &[u8] = b"tso/window_end_ms";
 /// Largest number of timestamps that one request gets: they fit one millisecond.
 pub const COUNT_MAX: u32 = (1 << LOGICAL_BITS) - 1;
 

@@ -27,8 +27,12 @@ package!(/** Keyspaces. */ keyspacepb, "keyspacepb");
 package!(/** Stored form of the etcd service. */ mvccpb, "mvccpb");
 package!(/** The etcd v3 subset. */ etcdserverpb, "etcdserverpb");
 package!(/** Table files that clients fill regions with. */ import_sstpb, "import_sstpb");
+package!(/** The etcd service's keys, as TiKV asks for them. */ meta_storagepb, "meta_storagepb");
+package!(/** Resource groups, as far as TiKV asks for them. */ resource_manager, "resource_manager");
 package!(/** Health checks. */ health, "grpc.health.v1");
 
 pub mod codec;
+pub mod export;
 pub mod ids;
 pub mod key;
+pub mod release;

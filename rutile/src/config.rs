@@ -117,6 +117,7 @@ pub fn load_pd(args: &PdArgs) -> Result<rutile_pd::Config> {
     set(&mut config.advertise_client_addr, &args.advertise_client_addr);
     set(&mut config.peer_addr, &args.peer_addr);
     set(&mut config.initial_cluster, &args.initial_cluster);
+    config.replace |= args.replace;
     config.validate()?;
     Ok(config)
 }

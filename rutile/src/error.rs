@@ -43,7 +43,7 @@ pub enum Error {
     Config(String),
     /// No placement driver answers.
     #[error(
-        "no placement driver answers at {endpoints}: {reason}; start one with `rutile pd`, or correct --pd"
+        "no placement driver answers at {endpoints}: {reason}; start one with `rutile pd`, or correct --pd or --certs"
     )]
     PdMissing {
         /// What was tried.
@@ -60,12 +60,15 @@ pub enum Error {
     /// The SQL server does not start.
     #[error("SQL server: {0}")]
     Sql(String),
-    /// A command of `rutile ctl` failed.
+    /// A command of one of the tools failed.
     #[error("{0}")]
     Ctl(String),
     /// `rutile import` cannot go on.
     #[error("{0}")]
     Import(String),
+    /// The connection to a SQL server is lost, or cannot be made.
+    #[error("{0}")]
+    Connection(String),
     /// The system refused something basic.
     #[error("{0}")]
     System(String),

@@ -1,8 +1,14 @@
-//! The one binary: playground, pd, kv, sql, ctl, import. As a library: a playground in the process of a test.
+//! The one binary: playground, pd, kv, sql, and the tools around them. As a library: a playground in the process of a test.
 
+#[macro_use]
+mod output;
+
+pub mod backup;
+pub mod cert;
 pub mod cli;
 pub mod config;
 pub mod ctl;
+pub mod doctor;
 pub mod error;
 pub mod exit;
 pub mod import;
@@ -13,6 +19,9 @@ pub mod memory;
 pub mod playground;
 pub mod ports;
 pub mod processes;
+pub mod recover;
+mod remote;
+pub mod security;
 pub mod signals;
 pub mod waiting;
 

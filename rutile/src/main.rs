@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use rutile::cli::{Cli, Command};
-use rutile::{ctl, error, exit, import, memory, processes};
+use rutile::{backup, cert, ctl, doctor, error, exit, import, memory, processes, recover};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -36,6 +36,11 @@ fn main() -> ExitCode {
             Some(Command::Sql(args)) => processes::sql(&args).await,
             Some(Command::Ctl(args)) => ctl::run(&args).await,
             Some(Command::Import(args)) => import::run(&args).await,
+            Some(Command::Backup(args)) => backup::back_up(&args).await,
+            Some(Command::Restore(args)) => backup::restore(&args).await,
+            Some(Command::Cert(command)) => cert::run(&command),
+            Some(Command::Doctor(args)) => doctor::run(&args).await,
+            Some(Command::Recover(args)) => recover::run(&args).await,
         }
     });
     // Whatever still runs (a client's query) does not keep the process.

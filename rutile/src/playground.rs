@@ -11,6 +11,7 @@ use futures::future::{join_all, select_all};
 use rutile_client::Client;
 use rutile_kv::server::node::{self, Node};
 use rutile_proto::ids::StoreId;
+use tokio::net::TcpListener;
 
 use crate::config::PlaygroundConfig;
 use crate::error::{Error, Result};
@@ -22,11 +23,45 @@ use crate::ports::Port;
 pub struct Playground {
     pd: rutile_pd::Server,
     stores: Vec<Node>,
-    sql: rutile_sql::server::Server,
+    sql: SqlServer,
     client: Client,
     addresses: Addresses,
     data_dir: PathBuf,
     _temporary: Option<tempfile::TempDir>,
+}
+
+/// A SQL server with its console.
+pub struct SqlServer {
+    pub sql: rutile_sql::server::Server,
+    pub console_url: String,
+    console: tokio::task::JoinHandle<()>,
+}
+
+impl SqlServer {
+    /// On its two ports.
+    pub async fn start(
+        config: rutile_sql::config::Config,
+        client: Client,
+        port: TcpListener,
+        status: TcpListener,
+    ) -> Result<SqlServer> {
+        let console_url =
+            rutile_net::url(&reachable(status.local_addr().unwrap_or(config.status_addr)).to_string());
+        let sql = rutile_sql::server::Server::start(config, client, port)
+            .await
+            .map_err(|error| Error::Sql(error.to_string()))?;
+        let console = tokio::spawn(rutile_console::serve(Arc::clone(sql.instance()), status));
+        Ok(SqlServer { sql, console_url, console })
+    }
+
+    /// The console's last seconds of history are waited for, unless the cluster has gone before.
+    pub async fn shutdown(mut self) {
+        let _ = tokio::join!(
+            self.sql.shutdown(),
+            tokio::time::timeout(std::time::Duration::from_secs(2), &mut self.console)
+        );
+        self.console.abort();
+    }
 }
 
 /// Where a playground listens.
@@ -98,12 +133,11 @@ impl Playground {
                 .slow_query_log_file
                 .clone()
                 .or_else(|| Some(data_dir.join("slow.log"))),
+            audit_log_file: config.sql.audit_log_file.clone().or_else(|| Some(data_dir.join("audit.log"))),
             ..config.sql.clone()
         };
         let (sql_port, status_port) = (ports.sql.listen()?, ports.status.listen()?);
-        let sql =
-            rutile_sql::server::Server::start_on(sql_config, client.clone(), sql_port, status_port).await;
-        let sql = sql.map_err(|error| Error::Sql(error.to_string()))?;
+        let sql = SqlServer::start(sql_config, client.clone(), sql_port, status_port).await?;
         Ok(Playground { pd, stores, sql, client, addresses, data_dir, _temporary: temporary })
     }
 
@@ -134,19 +168,19 @@ impl Playground {
     /// What to type to use it.
     #[must_use]
     pub fn greeting(&self) -> String {
-        let Addresses { sql, status, pd, kv } = &self.addresses;
+        let Addresses { sql, pd, kv, .. } = &self.addresses;
+        let console = &self.sql.console_url;
         let sql = reachable(*sql);
-        let password = self.sql.root_password().map(|password| format!(" -p\n{}", told(password)));
+        let password = self.sql.sql.root_password().map(|password| format!(" -p\n{}", told(password)));
         let kv: Vec<String> = kv.iter().map(|addr| reachable(*addr).to_string()).collect();
         format!(
-            "Rutile {} is ready.\n  SQL      mysql -h {} -P {} -u root{}\n  KV       PD at {}, stores at {}\n  Status   http://{}/status\n  Data     {}\nCtrl-C stops it.",
+            "Rutile {} is ready.\n  SQL      mysql -h {} -P {} -u root{}\n  KV       PD at {}, stores at {}\n  Console  {console}/\n  Status   {console}/status\n  Data     {}\nCtrl-C stops it.",
             env!("CARGO_PKG_VERSION"),
             sql.ip(),
             sql.port(),
             password.unwrap_or_default(),
             reachable(*pd),
             kv.join(", "),
-            reachable(*status),
             self.data_dir.display(),
         )
     }
@@ -247,7 +281,9 @@ fn store_dir(data_dir: &Path, i: usize) -> PathBuf {
     data_dir.join(format!("kv-{i}"))
 }
 
-fn join(host: &str, port: u16) -> String {
+/// `host:port`.
+#[must_use]
+pub fn join(host: &str, port: u16) -> String {
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 

@@ -11,10 +11,10 @@ use crate::cli::{KvArgs, PdArgs, PlaygroundArgs, SqlArgs};
 use crate::config::{self, PlaygroundConfig};
 use crate::error::{Error, Result};
 use crate::logging;
-use crate::playground::{Playground, prepare_dir, store_error, told};
+use crate::playground::{Playground, SqlServer, join, prepare_dir, store_error, told};
 use crate::ports::Port;
 use crate::signals::StopSignals;
-use crate::waiting;
+use crate::{security, waiting};
 
 /// `rutile [playground]`.
 pub async fn playground(args: &PlaygroundArgs) -> Result<()> {
@@ -23,6 +23,7 @@ pub async fn playground(args: &PlaygroundArgs) -> Result<()> {
         return config::print(&config);
     }
     logging::init(&config.log_level)?;
+    security::of_server(&args.common, &[&join(&config.host, config.sql_port)])?;
     let mut signals = StopSignals::install()?;
     let playground = Playground::start(config).await?;
     println!("{}", playground.greeting());
@@ -42,6 +43,10 @@ pub async fn pd(args: &PdArgs) -> Result<()> {
     }
     logging::init(config::log_level(&args.common))?;
     let mut signals = StopSignals::install()?;
+    security::of_server(
+        &args.common,
+        &[&config.client_addr, if config.is_group() { &config.peer_addr } else { "" }],
+    )?;
     prepare_dir(&config.data_dir)?;
     let port = Port::claim(&config.client_addr, "placement driver", "--client-addr")?;
     let peer_port = match config.is_group() {
@@ -67,6 +72,7 @@ pub async fn kv(args: &KvArgs) -> Result<()> {
     }
     logging::init(config::log_level(&args.common))?;
     let mut signals = StopSignals::install()?;
+    security::of_server(&args.common, &[&config.addr, &config.status_addr])?;
     prepare_dir(&config.data_dir)?;
     let port = Port::claim(&config.addr, "store", "--addr")?;
     let status = match config.status_addr.as_str() {
@@ -91,13 +97,22 @@ pub async fn kv(args: &KvArgs) -> Result<()> {
         () = signals.wait() => None,
         reason = store.failed() => Some(reason),
     };
-    signals.stop(store.shutdown()).await;
+    let stopping = async {
+        if failure.is_none() {
+            store.hand_over().await;
+        }
+        store.shutdown().await;
+    };
+    signals.stop(stopping).await;
     failure.map_or(Ok(()), |reason| Err(Error::Kv(reason)))
 }
 
 /// What a process without a placement driver waits for.
 fn driver_at(endpoints: &[String]) -> String {
-    format!("a placement driver at {}: start one with `rutile pd`, or correct --pd", endpoints.join(","))
+    format!(
+        "a placement driver at {}: start one with `rutile pd`, or correct --pd or --certs",
+        endpoints.join(",")
+    )
 }
 
 fn std_listener(listener: TcpListener) -> Result<std::net::TcpListener> {
@@ -116,6 +131,7 @@ pub async fn sql(args: &SqlArgs) -> Result<()> {
     }
     logging::init(config::log_level(&args.common))?;
     let mut signals = StopSignals::install()?;
+    security::of_server(&args.common, &[&config.addr.to_string(), &config.status_addr.to_string()])?;
     let port = Port::claim(&config.addr.to_string(), "MySQL protocol", "--addr")?;
     let status = Port::claim(&config.status_addr.to_string(), "HTTP status", "--status-addr")?;
     let status = std_listener(status.listen()?)?;
@@ -129,13 +145,11 @@ pub async fn sql(args: &SqlArgs) -> Result<()> {
     if waiting::until(store, Some(&status), &mut signals, read).await?.is_none() {
         return Ok(());
     }
-    let server =
-        rutile_sql::server::Server::start_on(config, client, port.listen()?, listener(status)?).await;
-    let server = server.map_err(|error| Error::Sql(error.to_string()))?;
-    if let Some(password) = server.root_password() {
+    let server = SqlServer::start(config, client, port.listen()?, listener(status)?).await?;
+    if let Some(password) = server.sql.root_password() {
         println!("{}", told(password));
     }
-    tracing::info!(address = %server.local_addr(), "the SQL server is ready");
+    tracing::info!(address = %server.sql.local_addr(), console = %server.console_url, "the SQL server is ready");
     signals.wait().await;
     signals.stop(server.shutdown()).await;
     Ok(())

@@ -74,9 +74,5 @@ fn answer(
         async { Json(body) }
     };
     let router = Router::new().route("/status", get(status));
-    Ok(tokio::spawn(async move {
-        if let Err(error) = axum::serve(copy, router).await {
-            tracing::warn!(%error, "status port");
-        }
-    }))
+    Ok(tokio::spawn(rutile_net::serve(copy, router, rutile_net::Door::OPEN, std::future::pending(), drop)))
 }

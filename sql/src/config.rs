@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 pub struct Config {
     /// Where MySQL clients connect.
     pub addr: SocketAddr,
-    /// Where `/status` and `/metrics` are served.
+    /// Where the console, `/status` and `/metrics` are served.
     pub status_addr: SocketAddr,
     /// Connections at most; one more is kept for root.
     pub max_connections: u32,
@@ -31,6 +31,8 @@ pub struct Config {
     pub slow_query_log_file: Option<PathBuf>,
     /// Seconds from which on a statement is slow: `long_query_time`.
     pub long_query_time_seconds: f64,
+    /// File of the audit log; without one it is `audit.log` in the data directory of a playground, else part of the server's log.
+    pub audit_log_file: Option<PathBuf>,
     /// File with the password that root gets where it has none. Without one the environment variable `RUTILE_ROOT_PASSWORD` is looked
     /// at; and without that, a new cluster's server that listens beyond this machine makes one up.
     pub root_password_file: Option<PathBuf>,
@@ -46,7 +48,7 @@ pub struct Config {
 pub struct TlsConfig {
     /// Offer none.
     pub off: bool,
-    /// Certificate chain in PEM form; without one, a self-signed certificate is made at start.
+    /// Certificate chain in PEM form; without one the node's is taken, or a self-signed one made at start.
     pub cert: Option<PathBuf>,
     /// Private key in PEM form.
     pub key: Option<PathBuf>,
@@ -68,6 +70,7 @@ impl Default for Config {
             slow_query_log: false,
             slow_query_log_file: None,
             long_query_time_seconds: 10.0,
+            audit_log_file: None,
             root_password_file: None,
             skip_grant_tables: false,
             tls: TlsConfig::default(),

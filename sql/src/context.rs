@@ -83,6 +83,11 @@ pub struct StatementContext {
 }
 
 impl StatementContext {
+    /// Whether plans are sent to the stores: those of another make do not know them.
+    pub fn computes_in_stores(&self) -> bool {
+        self.settings.coprocessor && self.client.has(rutile_client::Feature::Plans)
+    }
+
     /// What plans are made by.
     pub fn statistics_of(&self, table: &TableInfo) -> Arc<TableStats> {
         let earlier = self.earlier_statistics.lock().clone();
@@ -350,6 +355,11 @@ pub struct StatementTxn {
 }
 
 impl StatementTxn {
+    /// For those who look on: it does not keep the transaction alive.
+    pub fn watched(&self) -> std::sync::Weak<OnceCell<Transaction>> {
+        Arc::downgrade(&self.txn)
+    }
+
     /// A lone statement's: its transaction is begun on the first write and committed by the session when it ends.
     pub fn autocommit(client: Client, mode: TxnMode, read_only: bool) -> StatementTxn {
         StatementTxn {
@@ -557,6 +567,8 @@ pub struct Process {
     pub state: Cow<'static, str>,
     /// The running statement.
     pub info: Option<String>,
+    /// The start timestamp of its transaction.
+    pub transaction: Option<u64>,
 }
 
 /// What the server around a statement knows, for `@@x`, SHOW and information_schema.

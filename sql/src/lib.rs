@@ -15,6 +15,7 @@
 //!
 //! All state lives in the key-value cluster, reached through `rutile_client`; any number of these servers run side by side.
 
+pub mod backup;
 pub mod binder;
 pub mod bulk;
 pub mod catalog;

@@ -25,12 +25,14 @@ pub struct Process {
     child: Child,
     /// The port of its service.
     pub port: u16,
-    args: Vec<String>,
+    /// Of its next start.
+    pub args: Vec<String>,
     log: PathBuf,
 }
 
 impl Process {
-    fn start(dir: &Path, name: &str, port: u16, args: Vec<String>) -> Result<Process> {
+    /// Returns when it accepts connections.
+    pub fn start(dir: &Path, name: &str, port: u16, args: Vec<String>) -> Result<Process> {
         let log = dir.join(format!("{name}.log"));
         let child = spawn(&args, &log).with_context(|| format!("start {name}"))?;
         let mut process = Process { name: name.to_owned(), child, port, args, log };
@@ -55,6 +57,18 @@ impl Process {
             std::thread::sleep(POLL);
         }
         Ok(())
+    }
+
+    /// Ends it with SIGTERM and expects a clean exit.
+    pub fn stop(&mut self) -> Result<()> {
+        self.signal(Signal::SIGTERM)?;
+        ensure!(self.child.wait()?.success(), "{} did not end well:\n{}", self.name, self.log());
+        Ok(())
+    }
+
+    #[must_use]
+    pub fn pid(&self) -> u32 {
+        self.child.id()
     }
 
     /// Sends it a signal.

@@ -17,6 +17,7 @@ const FLOORS: &[(&str, &[(&str, u8)])] = &[
             ("optimizer", 6),
             ("executor", 5),
             ("ddl", 8),
+            ("backup", 8),
             ("plan", 4),
             ("bulk", 4),
             ("statistics", 3),
@@ -49,10 +50,12 @@ const FLOORS: &[(&str, &[(&str, u8)])] = &[
 const CRATES: &[(&str, &[&str])] = &[
     ("proto", &[]),
     ("sql/expr", &["proto"]),
-    ("kv/client", &["proto"]),
-    ("pd", &["proto"]),
-    ("kv", &["expr", "proto"]),
-    ("sql", &["client", "expr", "proto"]),
+    ("net", &["proto"]),
+    ("kv/client", &["net", "proto"]),
+    ("pd", &["net", "proto"]),
+    ("kv", &["expr", "net", "proto"]),
+    ("sql", &["client", "expr", "net", "proto"]),
+    ("console", &["client", "net", "proto", "sql"]),
 ];
 
 fn root() -> PathBuf {

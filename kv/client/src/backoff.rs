@@ -63,6 +63,12 @@ impl Backoff {
         self.maybe_executed
     }
 
+    /// Pauses no longer than until then, however long the tries in between have taken.
+    pub fn end_at(&mut self, deadline: std::time::Instant) {
+        self.budget_ms_left =
+            deadline.saturating_duration_since(std::time::Instant::now()).as_millis() as u64;
+    }
+
     /// Remembers that an answer was lost.
     pub fn set_maybe_executed(&mut self) {
         self.maybe_executed = true;

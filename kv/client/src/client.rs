@@ -8,8 +8,9 @@ use rutile_proto::coprocessor;
 use rutile_proto::ids::{ClusterId, StoreId, Timestamp};
 use rutile_proto::key::txn_pd_key;
 use rutile_proto::kvrpcpb::{
-    MvccGetByKeyRequest, MvccInfo, MvccWrite, Op, SplitRegionRequest, UnsafeDestroyRangeRequest,
+    KeySample, MvccGetByKeyRequest, MvccInfo, MvccWrite, Op, SplitRegionRequest, UnsafeDestroyRangeRequest,
 };
+use rutile_proto::release::{Feature, Release};
 
 use crate::backoff::Backoff;
 use crate::error::{Error, Result};
@@ -54,6 +55,7 @@ impl Client {
             cluster: Arc::clone(&self.core.cluster),
             resolver: Arc::clone(&self.core.resolver),
             open: Arc::clone(&self.core.open),
+            release: Arc::clone(&self.core.release),
             private: Some(Arc::clone(&private)),
         };
         (Client { core: Arc::new(core) }, private)
@@ -69,6 +71,38 @@ impl Client {
     #[must_use]
     pub fn pd(&self) -> &PdClient {
         self.core.cluster.pd()
+    }
+
+    /// Finds out which release all members have. Until then they are taken for Rutile's first.
+    pub async fn learn_release(&self) -> Result<Release> {
+        let stores = self.pd().all_stores().await?;
+        // PD keeps none, and its stores may be of any make.
+        let kept = Release::parse(&self.pd().members().await?.cluster_release);
+        let oldest = stores.iter().map(|store| Release::of_store(&store.version)).chain(kept).min();
+        let oldest = oldest.unwrap_or(Release::FOREIGN);
+        *self.core.release.write() = oldest;
+        Ok(oldest)
+    }
+
+    /// Whether all members know something, as of the last [`Client::learn_release`].
+    #[must_use]
+    pub fn has(&self, feature: Feature) -> bool {
+        self.core.has(feature)
+    }
+
+    /// Which keys of a store were used since somebody asked last.
+    pub async fn take_key_samples(&self, store: StoreId) -> Result<Vec<KeySample>> {
+        match self
+            .core
+            .cluster
+            .transport()
+            .store(store, StoreRequest::TakeKeySamples(Default::default()))
+            .await
+        {
+            Ok(StoreResponse::TakeKeySamples(answer)) => Ok(answer.samples),
+            Ok(_) => Err(Error::Protocol(format!("store {store} answered another request"))),
+            Err(error) => Err(Error::Store { store, message: error.message }),
+        }
     }
 
     /// A fresh timestamp, larger than any given out before.

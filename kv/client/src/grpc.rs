@@ -9,8 +9,11 @@ use std::time::Duration;
 use async_trait::async_trait;
 use dashmap::DashMap;
 use futures::StreamExt;
+use futures::stream::BoxStream;
 use futures::stream::FuturesUnordered;
+use futures::{TryFutureExt, TryStreamExt};
 use parking_lot::Mutex;
+use rutile_net::{Dial, bare, root_cause};
 use rutile_proto::ids::{ClusterId, StoreId, Timestamp};
 use rutile_proto::import_sstpb::import_sst_client::ImportSstClient;
 use rutile_proto::import_sstpb::write_request::Chunk;
@@ -23,7 +26,7 @@ use rutile_proto::tikvpb::tikv_client::TikvClient;
 use rutile_proto::{coprocessor, kvrpcpb, metapb, pdpb};
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use crate::batch_stream::{BatchStream, from_batched, to_batched};
@@ -164,7 +167,6 @@ impl GrpcTransport {
     fn learn_endpoints(&self, members: &pdpb::GetMembersResponse) {
         let mut endpoints = self.endpoints.lock();
         for url in members.members.iter().flat_map(|member| &member.client_urls) {
-            let bare = |text: &str| text.trim_start_matches("http://").to_owned();
             if !endpoints.iter().any(|known| bare(known) == bare(url)) {
                 endpoints.push(url.clone());
             }
@@ -215,7 +217,9 @@ impl GrpcTransport {
         }
         let mut client = self.leader().await?;
         let (requests, stream) = mpsc::channel(TSO_QUEUE_MAX);
-        let responses = client.tso(ReceiverStream::new(stream)).await.map_err(not_executed)?.into_inner();
+        // PD sends the headers of a stream with its first answer: requests must not wait for them.
+        let opening = async move { client.tso(ReceiverStream::new(stream)).await };
+        let responses = opening.map_ok(tonic::Response::into_inner).try_flatten_stream().boxed();
         let (queue, waiters) = mpsc::channel(TSO_QUEUE_MAX);
         tokio::spawn(run_tso_stream(self.cluster_id, waiters, requests, responses));
         *self.tso.lock() = Some(queue.clone());
@@ -225,29 +229,15 @@ impl GrpcTransport {
 
 /// Connects lazily: an unreachable address shows at the first call.
 async fn channel(address: &str, timeout: Duration) -> Result<Channel, TransportError> {
-    let url = if address.contains("://") { address.to_owned() } else { format!("http://{address}") };
-    let endpoint = Endpoint::from_shared(url)
+    let endpoint = rutile_net::endpoint(address)
         .map_err(|e| TransportError::not_sent(format!("{address}: {e}")))?
         .connect_timeout(CONNECT_TIMEOUT)
         .timeout(timeout)
-        .tcp_nodelay(true)
         .http2_keep_alive_interval(KEEP_ALIVE)
         .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
         .initial_connection_window_size(16 << 20)
         .initial_stream_window_size(4 << 20);
-    endpoint.connect().await.map_err(|e| TransportError::not_sent(format!("{address}: {}", chain(&e))))
-}
-
-/// The whole chain of causes: tonic's own text is only "transport error".
-fn chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut source = error.source();
-    while let Some(cause) = source {
-        text.push_str(": ");
-        text.push_str(&cause.to_string());
-        source = cause.source();
-    }
-    text
+    endpoint.dial().await.map_err(|e| TransportError::not_sent(format!("{address}: {}", root_cause(&e))))
 }
 
 async fn members_of(endpoint: &str) -> Result<pdpb::GetMembersResponse, TransportError> {
@@ -288,9 +278,11 @@ fn not_executed(status: Status) -> TransportError {
 fn store_failure(status: &Status) -> TransportError {
     let message = format!("{:?}: {}", status.code(), status.message());
     match status.code() {
-        Code::Unimplemented | Code::ResourceExhausted | Code::FailedPrecondition | Code::InvalidArgument => {
-            TransportError::not_sent(message)
-        }
+        Code::Unimplemented
+        | Code::ResourceExhausted
+        | Code::FailedPrecondition
+        | Code::InvalidArgument
+        | Code::PermissionDenied => TransportError::not_sent(message),
         _ => TransportError::unknown(message),
     }
 }
@@ -300,7 +292,7 @@ async fn run_tso_stream(
     cluster_id: ClusterId,
     mut queue: mpsc::Receiver<(u32, TsoWaiter)>,
     requests: mpsc::Sender<pdpb::TsoRequest>,
-    mut responses: tonic::Streaming<pdpb::TsoResponse>,
+    mut responses: BoxStream<'static, Result<pdpb::TsoResponse, Status>>,
 ) {
     let mut waiting: VecDeque<(u32, TsoWaiter)> = VecDeque::new();
     let failure = loop {
@@ -313,7 +305,7 @@ async fn run_tso_stream(
                     break "the timestamp stream was closed".to_owned();
                 }
             }
-            answer = responses.message() => {
+            answer = responses.try_next() => {
                 let answer = match answer {
                     Ok(Some(answer)) => answer,
                     Ok(None) => break "the timestamp stream ended".to_owned(),

@@ -38,6 +38,7 @@ pub use error::{Error, Result, TransportError};
 pub use raw::{RawClient, RawOptions};
 pub use read_from::ReadFrom;
 pub use rutile_proto::ids::Timestamp;
+pub use rutile_proto::release::Feature;
 pub use transport::{PdRequest, PdResponse, StoreRequest, StoreResponse, Transport};
 pub use txn::{
     CommitGate, Computation, ComputeStats, Computing, KeyRange, KvPair, LockOptions, LockWait, LockedValue,

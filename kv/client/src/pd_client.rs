@@ -94,6 +94,12 @@ impl PdClient {
         Ok(call!(self, GetAllStores, GetAllStoresRequest { exclude_tombstone_stores: true }).stores)
     }
 
+    /// The members, and who leads.
+    #[allow(clippy::needless_update)]
+    pub async fn members(&self) -> Result<pdpb::GetMembersResponse> {
+        Ok(call!(self, GetMembers, GetMembersRequest {}))
+    }
+
     /// A number that the cluster has never given out.
     #[allow(clippy::needless_update)]
     pub async fn alloc_id(&self) -> Result<u64> {

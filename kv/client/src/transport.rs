@@ -35,6 +35,8 @@ macro_rules! for_each_store_rpc {
             (UnsafeDestroyRange, kvrpcpb::UnsafeDestroyRangeRequest, kvrpcpb::UnsafeDestroyRangeResponse, unsafe_destroy_range),
             (SplitRegion, kvrpcpb::SplitRegionRequest, kvrpcpb::SplitRegionResponse, split_region),
             (MvccGetByKey, kvrpcpb::MvccGetByKeyRequest, kvrpcpb::MvccGetByKeyResponse, mvcc_get_by_key),
+            (Export, kvrpcpb::ExportRequest, kvrpcpb::ExportResponse, export),
+            (TakeKeySamples, kvrpcpb::TakeKeySamplesRequest, kvrpcpb::TakeKeySamplesResponse, take_key_samples),
             (Coprocessor, coprocessor::Request, coprocessor::Response, coprocessor),
             (RawGet, kvrpcpb::RawGetRequest, kvrpcpb::RawGetResponse, raw_get),
             (RawBatchGet, kvrpcpb::RawBatchGetRequest, kvrpcpb::RawBatchGetResponse, raw_batch_get),

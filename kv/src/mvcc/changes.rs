@@ -27,17 +27,7 @@ pub fn changed_since(
         prefix_seek: false,
         skip_cache: options.skip_cache,
     };
-    let mut locks = snapshot.iter(Cf::Lock, bounds());
-    let mut found = locks.seek_to_first()?;
-    while found {
-        if let Some(lock) = Lock::parse_exclusive(locks.value())? {
-            let raw = Bytes::from(codec::decode_bytes_exact(locks.key())?);
-            if lock_effect(&lock, &raw, options) != LockEffect::Ignore {
-                return Err(blocked(&lock, raw, options));
-            }
-        }
-        found = locks.next()?;
-    }
+    check_locks(snapshot, bounds(), options)?;
     let mut changed = Vec::new();
     let mut writes = snapshot.iter(Cf::Write, bounds());
     let mut encoded = Vec::with_capacity(64);
@@ -53,7 +43,27 @@ pub fn changed_since(
     Ok(changed)
 }
 
-fn on_key(writes: &RegionIterator, encoded: &[u8]) -> bool {
+/// A lock that a read must not pass is an error.
+pub(super) fn check_locks(
+    snapshot: &RegionSnapshot,
+    bounds: IterOptions,
+    options: &ReadOptions,
+) -> Result<()> {
+    let mut locks = snapshot.iter(Cf::Lock, bounds);
+    let mut found = locks.seek_to_first()?;
+    while found {
+        if let Some(lock) = Lock::parse_exclusive(locks.value())? {
+            let raw = Bytes::from(codec::decode_bytes_exact(locks.key())?);
+            if lock_effect(&lock, &raw, options) != LockEffect::Ignore {
+                return Err(blocked(&lock, raw, options));
+            }
+        }
+        found = locks.next()?;
+    }
+    Ok(())
+}
+
+pub(super) fn on_key(writes: &RegionIterator, encoded: &[u8]) -> bool {
     writes.valid() && split_ts(writes.key()).is_ok_and(|(key, _)| key == encoded)
 }
 
@@ -78,7 +88,7 @@ fn is_changed(
     Ok(false)
 }
 
-fn leave_key(writes: &mut RegionIterator, encoded: &[u8]) -> Result<()> {
+pub(super) fn leave_key(writes: &mut RegionIterator, encoded: &[u8]) -> Result<()> {
     let mut steps = 0;
     while on_key(writes, encoded) {
         steps += 1;

@@ -9,6 +9,7 @@
 //! Source: Percolator (OSDI '10) §2.2; record layouts as in TiKV.
 
 pub mod changes;
+pub mod export;
 pub mod key;
 pub mod lock;
 pub mod pair;

@@ -5,15 +5,17 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::StreamExt;
+use futures::TryFutureExt;
 use futures::future::ready;
 use futures::stream::{self, BoxStream, FuturesUnordered};
 use parking_lot::Mutex;
+use rutile_net::{Dial, root_cause};
 use rutile_proto::ids::{ClusterId, Timestamp};
 use rutile_proto::pdpb::pd_client::PdClient as Stub;
 use rutile_proto::{metapb, pdpb};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 
 use super::{Error, PdClient, Result};
 
@@ -33,21 +35,19 @@ impl GrpcPdClient {
     /// For endpoints like `host:port` or `http://host:port`.
     #[must_use]
     pub fn new(endpoints: Vec<String>) -> Self {
-        let with_scheme = |e: String| if e.contains("://") { e } else { format!("http://{e}") };
-        let endpoints = endpoints.into_iter().map(with_scheme).collect();
+        let endpoints = endpoints.iter().map(|address| rutile_net::url(address)).collect();
         Self { endpoints: Mutex::new(endpoints), leader: Arc::default() }
     }
 
     async fn dial(url: &str) -> Result<Stub<Channel>> {
-        let endpoint =
-            Endpoint::from_shared(url.to_owned()).map_err(|e| Error::Refused(format!("{url}: {e}")))?;
+        let endpoint = rutile_net::endpoint(url).map_err(|e| Error::Refused(format!("{url}: {e}")))?;
         // A stream of heartbeats to a member that is gone is given up soon.
         let endpoint = endpoint
             .connect_timeout(PROBE_TIMEOUT)
-            .tcp_nodelay(true)
             .http2_keep_alive_interval(Duration::from_secs(2))
             .keep_alive_timeout(Duration::from_secs(2));
-        let channel = endpoint.connect().await.map_err(|e| Error::Unavailable(format!("{url}: {e}")))?;
+        let channel =
+            endpoint.dial().await.map_err(|e| Error::Unavailable(format!("{url}: {}", root_cause(&e))))?;
         Ok(Stub::new(channel).max_decoding_message_size(64 << 20))
     }
 
@@ -306,22 +306,17 @@ impl PdClient for GrpcPdClient {
             request.header = Some(header(cluster_id));
             request
         });
-        match stub.region_heartbeat(requests).await {
-            Ok(answers) => {
-                // When the stream ends, the next one goes to the leader of then.
-                let (failed, ended) = (Arc::clone(&self.leader), Arc::clone(&self.leader));
-                let forget = move |status| {
-                    *failed.lock() = None;
-                    unavailable(status)
-                };
-                let end = stream::once(async move { *ended.lock() = None }).filter_map(|()| ready(None));
-                Ok(answers.into_inner().map(move |answer| answer.map_err(&forget)).chain(end).boxed())
-            }
-            Err(status) => {
-                self.forget_leader();
-                Err(unavailable(status))
-            }
-        }
+        // PD sends the headers of a stream with its first answer: heartbeats must not wait for them.
+        let opening = async move { stub.region_heartbeat(requests).await };
+        let answers = opening.map_ok(tonic::Response::into_inner).try_flatten_stream();
+        // When the stream ends, the next one goes to the leader of then.
+        let (failed, ended) = (Arc::clone(&self.leader), Arc::clone(&self.leader));
+        let forget = move |status| {
+            *failed.lock() = None;
+            unavailable(status)
+        };
+        let end = stream::once(async move { *ended.lock() = None }).filter_map(|()| ready(None));
+        Ok(answers.map(move |answer| answer.map_err(&forget)).chain(end).boxed())
     }
 
     async fn ask_batch_split(&self, region: metapb::Region, count: u32) -> Result<Vec<pdpb::SplitId>> {

@@ -102,6 +102,14 @@ pub enum RegionEvent {
 pub trait RegionObserver: Send + Sync {
     /// Called for every event, in order for each region.
     fn on_region_event(&self, event: &RegionEvent);
+
+    /// What is to be done before the lead of a region is handed over.
+    fn before_hand_over(
+        &self,
+        _region: &kvrpcpb::Context,
+    ) -> Option<futures::future::BoxFuture<'static, ()>> {
+        None
+    }
 }
 
 /// Told by an apply thread what happens to the locks of one region: after it is visible, before anybody hears that it is applied.

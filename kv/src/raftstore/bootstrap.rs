@@ -109,8 +109,9 @@ pub async fn bootstrap(engine: &Engine, pd: &dyn PdClient, store: &metapb::Store
     let region = match prepared(engine)? {
         Some(region) => region,
         None => {
-            let first = pd.alloc_ids(2).await?;
-            let peer = metapb::Peer { id: first + 1, store_id: store.id, ..Default::default() };
+            // One by one: older releases of PD know no count.
+            let first = pd.alloc_ids(1).await?;
+            let peer = metapb::Peer { id: pd.alloc_ids(1).await?, store_id: store.id, ..Default::default() };
             metapb::Region {
                 id: first,
                 region_epoch: Some(metapb::RegionEpoch { conf_ver: 1, version: 1 }),

@@ -13,8 +13,10 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use rutile_proto::codec;
+use rutile_proto::ids::Timestamp;
 use smallvec::SmallVec;
 
+use super::journal::Journal;
 use crate::engine::Cf;
 
 /// What the key of a version ends with.
@@ -35,6 +37,7 @@ struct State {
     /// The last command that has begun to take effect.
     latest: u64,
     watched: Vec<Weak<Notes>>,
+    journal: Option<Arc<Journal>>,
 }
 
 /// Changes of keys with one beginning. All keys are in PD form, without timestamp.
@@ -59,6 +62,7 @@ struct Area {
 pub(crate) struct Noting {
     index: u64,
     watched: SmallVec<[Arc<Notes>; 1]>,
+    journal: Option<Arc<Journal>>,
 }
 
 impl Changed {
@@ -67,7 +71,16 @@ impl Changed {
         let mut state = self.0.lock();
         state.latest = index;
         let watched = if state.watched.is_empty() { SmallVec::new() } else { state.watched() };
-        Noting { index, watched }
+        state.journal.take_if(|journal| journal.has_ended());
+        Noting { index, watched, journal: state.journal.clone() }
+    }
+
+    /// The region's journal; begun now if there is none.
+    #[must_use]
+    pub fn journal(&self) -> Arc<Journal> {
+        let mut state = self.0.lock();
+        state.journal.take_if(|journal| journal.has_ended());
+        Arc::clone(state.journal.get_or_insert_default())
     }
 
     /// A command changes the region as a whole.
@@ -80,7 +93,7 @@ impl Changed {
         let mut state = self.0.lock();
         // Snapshots from before may have seen the last command as well.
         let index = state.latest + 1;
-        Noting { index, watched: state.watched() }.note_range(start, end);
+        Noting { index, watched: state.watched(), journal: None }.note_range(start, end);
     }
 
     /// Notes changes of longer keys that begin so (in request form), from now on.
@@ -117,7 +130,15 @@ impl Noting {
     pub(crate) fn put(&self, cf: Cf, key: &[u8]) {
         match cf {
             Cf::Lock => self.note(key),
-            Cf::Write => self.note(&key[..key.len().saturating_sub(TS_LEN)]),
+            Cf::Write => {
+                let (key, mut ts) = key.split_at(key.len().saturating_sub(TS_LEN));
+                self.note(key);
+                if let Some(journal) = &self.journal
+                    && let Ok(ts) = codec::decode_u64_desc(&mut ts)
+                {
+                    journal.note(key, Timestamp(ts));
+                }
+            }
             // A value is seen by its version, which is a record of its own.
             Cf::Default | Cf::Raft => {}
         }
@@ -138,6 +159,9 @@ impl Noting {
 
     /// The command changes any keys of `[start, end)`; without an end, all behind the start.
     pub(crate) fn note_range(&self, start: &[u8], end: &[u8]) {
+        if let Some(journal) = &self.journal {
+            journal.end();
+        }
         let touches = |notes: &&Arc<Notes>| {
             let prefix = &notes.prefix[..];
             (end.is_empty() || prefix < end) && (prefix >= start || start.starts_with(prefix))

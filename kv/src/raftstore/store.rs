@@ -36,6 +36,9 @@ use crate::pd_client::PdClient;
 /// Proposals count for more the larger they are, so that waiting ones are bounded in bytes, too.
 const BYTES_PER_PERMIT: usize = 8 << 10;
 
+/// A hand-over waits no longer for observers.
+const PREPARATION_MAX: std::time::Duration = std::time::Duration::from_secs(2);
+
 /// What a store's replication is made of.
 pub struct StoreOptions {
     /// This store.
@@ -244,6 +247,29 @@ impl RaftStore {
     /// Hands a region's leadership to another peer.
     pub fn transfer_leader(&self, region_id: u64, peer: metapb::Peer) {
         let _ = self.ctx.store_of(region_id).send(StoreMsg::TransferLeader { region_id, peer });
+    }
+
+    /// Hands it over when the observers are ready for that.
+    pub async fn hand_over(&self, region: &metapb::Region, peer: metapb::Peer) {
+        hand_over(&self.ctx, region, peer).await;
+    }
+
+    /// The regions that are led here and could be led by another peer, with that peer; each `turn` names other ones.
+    #[must_use]
+    pub fn successors(&self, turn: usize) -> Vec<(Arc<metapb::Region>, metapb::Peer)> {
+        let successor = |handle: Arc<RegionHandle>| {
+            let (published, followers) = (handle.published(), handle.followers.lock().clone());
+            let can_lead = |peer: &&metapb::Peer| {
+                published.is_leader
+                    && peer.store_id != self.ctx.store_id
+                    && peer.role() == metapb::PeerRole::Voter
+                    && followers.down.iter().all(|(down, _)| down.id != peer.id)
+            };
+            let peers: Vec<_> = published.region.peers.iter().filter(can_lead).collect();
+            let at = (published.region.id as usize + turn).checked_rem(peers.len())?;
+            Some((Arc::clone(&published.region), *peers[at]))
+        };
+        self.ctx.registry.all().into_iter().filter_map(successor).collect()
     }
 
     /// The engine.
@@ -571,6 +597,15 @@ impl RaftKv for RaftStore {
     fn store_id(&self) -> u64 {
         self.ctx.store_id
     }
+}
+
+/// See [`RaftStore::hand_over`].
+pub(super) async fn hand_over(ctx: &StoreContext, region: &metapb::Region, peer: metapb::Peer) {
+    let context = leader_context(region, ctx.store_id);
+    let preparing: Vec<_> =
+        ctx.observers.read().iter().filter_map(|observer| observer.before_hand_over(&context)).collect();
+    let _ = tokio::time::timeout(PREPARATION_MAX, futures::future::join_all(preparing)).await;
+    let _ = ctx.store_of(region.id).send(StoreMsg::TransferLeader { region_id: region.id, peer });
 }
 
 /// For requests that no client made.

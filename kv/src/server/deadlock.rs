@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::Stream;
 use parking_lot::Mutex;
+use rutile_net::Dial;
 use rutile_proto::deadlock::deadlock_client::DeadlockClient;
 use rutile_proto::deadlock::deadlock_server::{Deadlock, DeadlockServer};
 use rutile_proto::deadlock::{
@@ -25,7 +26,7 @@ use rutile_proto::kvrpcpb::{self, WaitForEntry};
 use rutile_proto::metapb::StoreState;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::metrics;
@@ -258,13 +259,12 @@ pub fn start(
 
 async fn dial(pd: &dyn PdClient, store_id: u64) -> Result<DeadlockClient<Channel>, String> {
     let store = pd.get_store(store_id).await.map_err(|e| e.to_string())?;
-    let endpoint = Endpoint::from_shared(format!("http://{}", store.address)).map_err(|e| e.to_string())?;
+    let endpoint = rutile_net::endpoint(&store.address).map_err(|e| e.to_string())?;
     let endpoint = endpoint
         .connect_timeout(CALL_TIMEOUT)
-        .tcp_nodelay(true)
         .http2_keep_alive_interval(KEEP_ALIVE)
         .keep_alive_timeout(KEEP_ALIVE * 2);
-    Ok(DeadlockClient::new(endpoint.connect_lazy()))
+    Ok(DeadlockClient::new(endpoint.dial_lazy()))
 }
 
 impl DetectorLink {

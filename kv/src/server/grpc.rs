@@ -4,6 +4,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use futures::Stream;
+use rutile_net::{Certificates, Door, Role};
 use rutile_proto::import_sstpb::import_sst_server::ImportSstServer;
 use rutile_proto::kvrpcpb::*;
 use rutile_proto::raft_serverpb::{Done, RaftMessage, SnapshotChunk};
@@ -18,6 +19,27 @@ use super::service::Service;
 
 /// Largest request in bytes: one BatchCommands message carries up to 128 requests.
 const MESSAGE_SIZE_BYTES_MAX: usize = 256 << 20;
+
+/// Who may call what. What is not named is for the cluster's own processes.
+pub(super) const DOOR: Door = Door { certificates: Certificates::Required, role_for };
+
+fn role_for(path: &str) -> Role {
+    match path.rsplit_once('/').unwrap_or_default() {
+        ("/grpc.health.v1.Health", _)
+        | ("/tikvpb.Tikv", "BatchCommands" | "Coprocessor" | "GetStoreSafeTS" | "GetHealthFeedback") => {
+            Role::Client
+        }
+        ("/tikvpb.Tikv", method) if ["Kv", "KV", "Raw"].iter().any(|family| method.starts_with(family)) => {
+            Role::Client
+        }
+        (
+            "/tikvpb.Tikv",
+            "SplitRegion" | "UnsafeDestroyRange" | "MvccGetByKey" | "GetLockWaitInfo" | "Export",
+        )
+        | ("/import_sstpb.ImportSST" | "", _) => Role::Admin,
+        _ => Role::Node,
+    }
+}
 
 /// Where raft messages and snapshots of other stores go.
 #[tonic::async_trait]
@@ -153,6 +175,9 @@ unary! {
     unsafe_destroy_range(UnsafeDestroyRangeRequest) -> UnsafeDestroyRangeResponse;
     split_region(SplitRegionRequest) -> SplitRegionResponse;
     mvcc_get_by_key(MvccGetByKeyRequest) -> MvccGetByKeyResponse;
+    export(ExportRequest) -> ExportResponse;
+    get_lock_wait_info(GetLockWaitInfoRequest) -> GetLockWaitInfoResponse;
+    take_key_samples(TakeKeySamplesRequest) -> TakeKeySamplesResponse;
     read_index(ReadIndexRequest) -> ReadIndexResponse;
     get_health_feedback(GetHealthFeedbackRequest) -> GetHealthFeedbackResponse;
     coprocessor(coprocessor::Request) -> coprocessor::Response;

@@ -5,6 +5,7 @@ pub mod deadlock;
 pub mod grpc;
 pub mod health;
 pub mod import;
+mod key_samples;
 pub mod node;
 pub mod raft_client;
 pub mod service;

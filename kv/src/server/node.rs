@@ -2,7 +2,7 @@
 //!
 //! Start: lock the directory → open and verify the raft logs → open and verify the table files → identity and bootstrap →
 //! register with the placement driver → raft threads (single-voter regions lead when this is done) → bounds of the keyspace DEFAULT → ports.
-//! Stop: ports → raft threads → flush → close the raft logs, with a note that they are complete.
+//! Stop: leaders are handed over, if others stay → ports → raft threads → flush → close the raft logs, with a note that they are complete.
 
 use std::fs::File;
 use std::net::SocketAddr;
@@ -11,17 +11,17 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use fs2::FileExt;
-use futures::StreamExt;
 use parking_lot::Mutex;
+use rutile_net::{Door, Vitals};
 use rutile_proto::deadlock::deadlock_server::DeadlockServer;
 use rutile_proto::health::health_server::HealthServer;
 use rutile_proto::metapb;
 use rutile_proto::raft_serverpb::{Done, RaftMessage, SnapshotChunk};
+use rutile_proto::release::Release;
 use rutile_proto::tikvpb::BatchRaftMessage;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use tokio_stream::wrappers::TcpListenerStream;
 use tonic::{Status, Streaming};
 
 use super::deadlock::{self, DeadlockService};
@@ -38,13 +38,17 @@ use crate::copr::files::Files;
 use crate::engine::{self, Engine, RaftLog};
 use crate::import::Importer;
 use crate::pd_client::{self, PdClient};
-use crate::raftstore::{RaftKv, RaftStore, StoreOptions, bootstrap};
+use crate::raftstore::{RaftKv, RaftStore, StoreOptions, bootstrap, recover};
 use crate::txn::gc::{GcWorker, garbage_rule};
 
 /// How long open requests may take to end when the store stops.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a start waits for the placement driver to hear of the regions led here.
 const KNOWN_TIMEOUT: Duration = Duration::from_millis(500);
+const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(5);
+const HAND_OVER_POLL: Duration = Duration::from_millis(50);
+/// After so many, another peer is asked.
+const HAND_OVER_ROUNDS: usize = 10;
 const KNOWN_POLL: Duration = Duration::from_millis(2);
 
 /// Why a store cannot start or serve; one line for the user.
@@ -112,6 +116,14 @@ impl Disk {
         }
         Ok(Self { lock, raft_log, engine })
     }
+}
+
+/// Lets the stopped store in a directory go on without all others but `survivors`: see [`crate::raftstore::recover`].
+pub async fn recover(config: &Config, survivors: &[u64]) -> Result<recover::Recovered, Error> {
+    let Disk { lock: _lock, raft_log, engine } = Disk::open(config)?;
+    let recovered = recover::recover(&config.raft, &engine, &raft_log, survivors).await?;
+    raft_log.close()?;
+    Ok(recovered)
 }
 
 fn lock_dir(dir: &Path) -> Result<File, engine::Error> {
@@ -229,48 +241,56 @@ impl Node {
 
     /// Serves gRPC on a listener until the node stops.
     pub fn serve_grpc(&self, listener: TcpListener) -> Result<SocketAddr, Error> {
-        let addr = listener
-            .local_addr()
-            .map_err(|source| Error::Listen { addr: self.config.addr.clone(), source })?;
-        let mut ports = self.ports.lock();
-        let mut stop = ports.stop.subscribe();
-        let receiver = Arc::new(Receiver { raft: Arc::clone(&self.raft), stop: ports.stop.subscribe() });
-        let server = tonic::transport::Server::builder()
-            .initial_stream_window_size(Some(2 << 20))
-            .initial_connection_window_size(Some(16 << 20))
-            .add_service(GrpcService::server(self.service.clone(), receiver))
+        let receiver =
+            Arc::new(Receiver { raft: Arc::clone(&self.raft), stop: self.ports.lock().stop.subscribe() });
+        let routes = tonic::service::Routes::new(GrpcService::server(self.service.clone(), receiver))
             .add_service(GrpcService::imports(self.service.clone()))
             .add_service(self.deadlocks.clone())
             .add_service(HealthServer::new(self.health.clone()));
-        ports.tasks.push(tokio::spawn(async move {
-            let stopped = async move { drop(stop.wait_for(|stop| *stop).await) };
-            let incoming = TcpListenerStream::new(listener).inspect(|connection| {
-                if let Ok(connection) = connection {
-                    let _ = connection.set_nodelay(true);
-                }
-            });
-            if let Err(error) = server.serve_with_incoming_shutdown(incoming, stopped).await {
-                tracing::error!(%error, "the gRPC port failed");
-            }
-        }));
-        Ok(addr)
+        self.serve(
+            listener,
+            &self.config.addr,
+            routes.prepare().into_axum_router().merge(Vitals::router()),
+            super::grpc::DOOR,
+        )
     }
 
     /// Serves HTTP on a listener until the node stops.
     pub fn serve_status(&self, listener: TcpListener) -> Result<SocketAddr, Error> {
-        let addr = listener
-            .local_addr()
-            .map_err(|source| Error::Listen { addr: self.config.status_addr.clone(), source })?;
         let router = status::router(self.config.clone(), self.cluster_id, Arc::clone(&self.raft));
+        self.serve(listener, &self.config.status_addr, router, status::DOOR)
+    }
+
+    fn serve(
+        &self,
+        listener: TcpListener,
+        asked: &str,
+        router: axum::Router,
+        door: Door,
+    ) -> Result<SocketAddr, Error> {
+        let addr =
+            listener.local_addr().map_err(|source| Error::Listen { addr: asked.to_owned(), source })?;
         let mut ports = self.ports.lock();
         let mut stop = ports.stop.subscribe();
-        ports.tasks.push(tokio::spawn(async move {
-            let stopped = async move { drop(stop.wait_for(|stop| *stop).await) };
-            if let Err(error) = axum::serve(listener, router).with_graceful_shutdown(stopped).await {
-                tracing::error!(%error, "the status port failed");
-            }
-        }));
+        let stopped = async move { drop(stop.wait_for(|stop| *stop).await) };
+        ports.tasks.push(tokio::spawn(rutile_net::serve(listener, router, door, stopped, drop)));
         Ok(addr)
+    }
+
+    /// Before a planned stop: lets other stores lead, so that clients wait for no election and lose no lock.
+    pub async fn hand_over(&self) {
+        let deadline = Instant::now() + HAND_OVER_TIMEOUT;
+        for round in 0.. {
+            let successors = self.raft.successors(round / HAND_OVER_ROUNDS);
+            if successors.is_empty() || Instant::now() > deadline {
+                return tracing::info!(left = successors.len(), "leaders are handed over");
+            }
+            futures::future::join_all(
+                successors.iter().map(|(region, peer)| self.raft.hand_over(region, *peer)),
+            )
+            .await;
+            tokio::time::sleep(HAND_OVER_POLL).await;
+        }
     }
 
     /// Ends when the store has failed (corruption or I/O) and must be stopped; says why.
@@ -329,7 +349,7 @@ fn store_meta(config: &Config, store_id: u64, start_timestamp: i64) -> metapb::S
         id: store_id,
         address: config.advertised().to_owned(),
         labels: config.labels.iter().map(label).collect(),
-        version: env!("CARGO_PKG_VERSION").to_owned(),
+        version: Release::own().store_version(),
         status_address: config.status_addr.clone(),
         start_timestamp,
         deploy_path: config.data_dir.to_string_lossy().into_owned(),

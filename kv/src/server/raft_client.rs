@@ -8,13 +8,14 @@ use std::time::{Duration, Instant};
 
 use ahash::AHashMap;
 use parking_lot::Mutex;
+use rutile_net::Dial;
 use rutile_proto::raft_serverpb::{RaftMessage, SnapshotChunk};
 use rutile_proto::tikvpb::BatchRaftMessage;
 use rutile_proto::tikvpb::tikv_client::TikvClient;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinHandle;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 
 use crate::metrics;
 use crate::pd_client::PdClient;
@@ -129,17 +130,15 @@ impl Transport for GrpcTransport {
 
 async fn dial(pd: &dyn PdClient, store_id: u64) -> Result<TikvClient<Channel>, String> {
     let store = pd.get_store(store_id).await.map_err(|e| e.to_string())?;
-    let url = format!("http://{}", store.address);
-    let endpoint = Endpoint::from_shared(url).map_err(|e| e.to_string())?;
+    let endpoint = rutile_net::endpoint(&store.address).map_err(|e| e.to_string())?;
     let endpoint = endpoint
         .connect_timeout(CONNECT_TIMEOUT)
-        .tcp_nodelay(true)
         .initial_stream_window_size(Some(4 << 20))
         .initial_connection_window_size(Some(16 << 20))
         .http2_keep_alive_interval(KEEP_ALIVE)
         .keep_alive_timeout(KEEP_ALIVE * 2)
         .keep_alive_while_idle(true);
-    Ok(TikvClient::new(endpoint.connect_lazy()))
+    Ok(TikvClient::new(endpoint.dial_lazy()))
 }
 
 /// The task of one store.

@@ -11,6 +11,7 @@ use rutile_proto::kvrpcpb::*;
 use rutile_proto::{coprocessor, errorpb, key};
 
 use super::import::failed;
+use super::key_samples::{KeySamples, Use};
 use crate::copr::Endpoint;
 use crate::import::Importer;
 use crate::pd_client::PdClient;
@@ -25,6 +26,7 @@ struct Inner {
     raw: RawStore,
     coprocessor: Option<Arc<Endpoint>>,
     importer: Option<Importer>,
+    samples: Arc<KeySamples>,
 }
 
 /// The RPCs of a store. Cheap to clone.
@@ -33,9 +35,10 @@ pub struct Service(Arc<Inner>);
 
 /// Implements transactional RPCs whose response has one `error` field.
 macro_rules! transactional {
-    ($($(#[$doc:meta])* $name:ident($request:ty) -> $response:ident = $verb:ident;)*) => {$(
+    ($($(#[$doc:meta])* $name:ident($request:ty) -> $response:ident = $verb:ident $(reads $key:ident)?;)*) => {$(
         $(#[$doc])*
         pub async fn $name(&self, req: $request) -> $response {
+            $(self.0.samples.note(Use::Read, [&req.$key]);)?
             match self.0.scheduler.$verb(&req).await {
                 Ok(response) => response,
                 Err(e) => match e.split() {
@@ -100,6 +103,7 @@ impl Service {
             raw: RawStore::new(raft),
             coprocessor: None,
             importer: None,
+            samples: Arc::default(),
         }))
     }
 
@@ -135,7 +139,9 @@ impl Service {
 
     transactional! {
         /// One key at one timestamp.
-        kv_get(GetRequest) -> GetResponse = get;
+        kv_get(GetRequest) -> GetResponse = get reads key;
+        /// A sorted file of a range.
+        export(ExportRequest) -> ExportResponse = export;
         /// Second phase of a commit.
         kv_commit(CommitRequest) -> CommitResponse = commit;
         /// Rolls keys of a transaction back.
@@ -156,6 +162,7 @@ impl Service {
 
     /// Several keys at one timestamp.
     pub async fn kv_batch_get(&self, req: BatchGetRequest) -> BatchGetResponse {
+        self.0.samples.note(Use::Read, &req.keys);
         match self.0.scheduler.batch_get(&req).await {
             Ok(response) => response,
             Err(e) => match e.split() {
@@ -170,6 +177,7 @@ impl Service {
 
     /// A range at one timestamp.
     pub async fn kv_scan(&self, req: ScanRequest) -> ScanResponse {
+        self.0.samples.note(Use::Read, [&req.start_key]);
         match self.0.scheduler.scan(&req).await {
             Ok(response) => response,
             Err(e) => match e.split() {
@@ -184,6 +192,7 @@ impl Service {
 
     /// First phase of a commit, or all of it.
     pub async fn kv_prewrite(&self, req: PrewriteRequest) -> PrewriteResponse {
+        self.0.samples.note(Use::Write, req.mutations.iter().map(|mutation| &mutation.key));
         match self.0.scheduler.prewrite(req).await {
             Ok(response) => response,
             Err(e) => with_errors!(PrewriteResponse, e),
@@ -272,6 +281,7 @@ impl Service {
 
     /// Runs a pushed-down plan.
     pub async fn coprocessor(&self, req: coprocessor::Request) -> coprocessor::Response {
+        self.0.samples.note(Use::Read, req.ranges.iter().map(|range| &range.start));
         let tp = req.tp;
         let answer = match &self.0.coprocessor {
             Some(endpoint) => endpoint.handle(req).await,
@@ -345,6 +355,16 @@ impl Service {
         self.0.scheduler.check_leader(&req)
     }
 
+    /// Which keys were used since this was asked last.
+    pub async fn take_key_samples(&self, _: TakeKeySamplesRequest) -> TakeKeySamplesResponse {
+        TakeKeySamplesResponse { samples: self.0.samples.take(), region_error: None }
+    }
+
+    /// Who waits for whom here.
+    pub async fn get_lock_wait_info(&self, _: GetLockWaitInfoRequest) -> GetLockWaitInfoResponse {
+        GetLockWaitInfoResponse { entries: self.0.scheduler.lock_wait().all(), ..Default::default() }
+    }
+
     /// A healthy store.
     pub async fn get_health_feedback(&self, _: GetHealthFeedbackRequest) -> GetHealthFeedbackResponse {
         let store_id = self.raft().store_id();
@@ -354,6 +374,7 @@ impl Service {
 
     /// The value of a raw key.
     pub async fn raw_get(&self, req: RawGetRequest) -> RawGetResponse {
+        self.0.samples.note(Use::Read, [&req.key]);
         let ctx = req.context.unwrap_or_default();
         match self.0.raw.get(&ctx, &req.cf, &req.key).await {
             Ok(Some(found)) => RawGetResponse { value: found.value, ..Default::default() },
@@ -364,6 +385,7 @@ impl Service {
 
     /// Several raw keys.
     pub async fn raw_batch_get(&self, req: RawBatchGetRequest) -> RawBatchGetResponse {
+        self.0.samples.note(Use::Read, &req.keys);
         let ctx = req.context.unwrap_or_default();
         match self.0.raw.batch_get(&ctx, &req.cf, &req.keys).await {
             Ok(pairs) => RawBatchGetResponse { pairs, ..Default::default() },
@@ -376,6 +398,7 @@ impl Service {
 
     /// Sets a raw key.
     pub async fn raw_put(&self, req: RawPutRequest) -> RawPutResponse {
+        self.0.samples.note(Use::Write, [&req.key]);
         let ctx = req.context.unwrap_or_default();
         match self.0.raw.put(&ctx, &req.cf, [(req.key, req.value, req.ttl)], req.for_cas).await {
             Ok(()) => RawPutResponse::default(),
@@ -386,6 +409,7 @@ impl Service {
     /// Sets several raw keys together.
     #[allow(deprecated)]
     pub async fn raw_batch_put(&self, req: RawBatchPutRequest) -> RawBatchPutResponse {
+        self.0.samples.note(Use::Write, req.pairs.iter().map(|pair| &pair.key));
         let ctx = req.context.unwrap_or_default();
         let (count, ttls, ttl) = (req.pairs.len(), req.ttls, req.ttl);
         if ttls.len() > 1 && ttls.len() != count {
@@ -434,6 +458,7 @@ impl Service {
 
     /// A range of raw keys.
     pub async fn raw_scan(&self, req: RawScanRequest) -> RawScanResponse {
+        self.0.samples.note(Use::Read, [&req.start_key]);
         match self.0.raw.scan(&req).await {
             Ok(kvs) => RawScanResponse { kvs, ..Default::default() },
             Err(raw::Error::Region(e)) => RawScanResponse { region_error: Some(*e), ..Default::default() },
@@ -468,6 +493,7 @@ impl Service {
 
     /// Compare and swap.
     pub async fn raw_compare_and_swap(&self, req: RawCasRequest) -> RawCasResponse {
+        self.0.samples.note(Use::Write, [&req.key]);
         match self.0.raw.compare_and_swap(&req).await {
             Ok((succeed, before)) => RawCasResponse {
                 succeed,

@@ -6,11 +6,18 @@ use axum::Router;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::IntoResponse;
 use axum::routing::get;
+use rutile_net::{Certificates, Door, Role, Vitals};
 use serde::Serialize;
 
 use crate::config::Config;
 use crate::metrics;
 use crate::raftstore::{RaftKv, RaftStore};
+
+/// Probes and Prometheus bring no certificate.
+pub(super) const DOOR: Door = Door {
+    certificates: Certificates::Optional,
+    role_for: |path| if matches!(path, "/status" | "/metrics") { Role::Anybody } else { Role::Admin },
+};
 
 /// The answer to `/status`.
 #[derive(Serialize)]
@@ -43,7 +50,10 @@ pub(super) fn router(config: Config, cluster_id: u64, raft: Arc<RaftStore>) -> R
     };
     let text = [(CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")];
     Router::new()
-        .route("/metrics", get(move || async move { (text, metrics::render()).into_response() }))
+        .route(
+            "/metrics",
+            get(move || async move { (text, metrics::render() + &Vitals::metrics()).into_response() }),
+        )
         .route("/status", get(status))
         .route("/config", get(move || async move { axum::Json((*config).clone()) }))
 }

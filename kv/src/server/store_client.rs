@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use parking_lot::Mutex;
+use rutile_net::Dial;
 use rutile_proto::kvrpcpb::{CheckLeaderRequest, CheckLeaderResponse, ReadIndexRequest, ReadIndexResponse};
 use rutile_proto::tikvpb::tikv_client::TikvClient;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 use tonic::{Response, Status};
 
 use crate::pd_client::PdClient;
@@ -35,14 +36,12 @@ impl StoreClient {
             return Ok(known.clone());
         }
         let store = self.pd.get_store(store_id).await.map_err(|e| e.to_string())?;
-        let endpoint =
-            Endpoint::from_shared(format!("http://{}", store.address)).map_err(|e| e.to_string())?;
+        let endpoint = rutile_net::endpoint(&store.address).map_err(|e| e.to_string())?;
         let endpoint = endpoint
             .connect_timeout(CONNECT_TIMEOUT)
-            .tcp_nodelay(true)
             .http2_keep_alive_interval(KEEP_ALIVE)
             .keep_alive_timeout(KEEP_ALIVE);
-        let client = TikvClient::new(endpoint.connect_lazy()).max_decoding_message_size(64 << 20);
+        let client = TikvClient::new(endpoint.dial_lazy()).max_decoding_message_size(64 << 20);
         Ok(self.stores.lock().entry(store_id).or_insert(client).clone())
     }
 

@@ -94,6 +94,22 @@ pub struct WaitRequest<'a> {
     pub detect_deadlock: bool,
 }
 
+impl State {
+    fn waits(&self, counts: fn(&Waiter) -> bool) -> Vec<WaitForEntry> {
+        let waiters = self.queues.iter().flat_map(|(encoded, queue)| {
+            let raw = Bytes::from(rutile_proto::codec::decode_bytes_exact(encoded).unwrap_or_default());
+            queue.values().filter(|w| counts(w)).flat_map(move |waiter| {
+                let raw = raw.clone();
+                waiter.holders.iter().map(move |holder| WaitForEntry {
+                    wait_time: waiter.holder_since.elapsed().as_millis() as u64,
+                    ..entry(waiter.start_ts, *holder, &raw)
+                })
+            })
+        });
+        waiters.collect()
+    }
+}
+
 impl LockWait {
     /// Queues up. Call while holding the key's latch and having seen the lock, so that its release comes later.
     pub fn enqueue(&self, request: &WaitRequest<'_>) -> Result<WaitHandle, Deadlock> {
@@ -237,17 +253,13 @@ impl LockWait {
     pub fn edges(&self, forget: impl FnOnce()) -> Vec<WaitForEntry> {
         let state = self.0.state.lock();
         forget();
-        let waiters = state.queues.iter().flat_map(|(encoded, queue)| {
-            let raw = Bytes::from(rutile_proto::codec::decode_bytes_exact(encoded).unwrap_or_default());
-            queue.values().filter(|w| w.in_graph).flat_map(move |waiter| {
-                let raw = raw.clone();
-                waiter.holders.iter().map(move |holder| WaitForEntry {
-                    wait_time: waiter.holder_since.elapsed().as_millis() as u64,
-                    ..entry(waiter.start_ts, *holder, &raw)
-                })
-            })
-        });
-        waiters.collect()
+        state.waits(|waiter| waiter.in_graph)
+    }
+
+    /// The same with those that hold no lock themselves.
+    #[must_use]
+    pub fn all(&self) -> Vec<WaitForEntry> {
+        self.0.state.lock().waits(|_| true)
     }
 
     /// Tells of a wait again, if it is still there.

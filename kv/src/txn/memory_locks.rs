@@ -1,6 +1,6 @@
 //! Pessimistic locks that live only on the leader: they cost no replication and no fsync.
 //!
-//! They are lost with the leadership; prewrite then checks that nothing was written since (see the amend rule in
+//! Before a planned hand-over they are replicated. Otherwise they are lost with the leadership; prewrite then checks that nothing was written since (see the amend rule in
 //! `actions/prewrite.rs`). Locks of a region are valid for one term: another term starts with none. When the leader's region is
 //! split, they go with their keys: they hold in the first term of a new region, before which nobody can have led it. Access to one key
 //! is ordered by its latch.
@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
 
 use dashmap::DashMap;
 use parking_lot::Mutex;
@@ -23,6 +24,8 @@ use crate::mvcc::lock::{KeyLocks, Lock, locks_to_bytes, parse_locks};
 
 /// Above this many bytes new pessimistic locks are replicated instead.
 const MEMORY_BYTES_MAX: usize = 256 << 20;
+/// A hand-over that takes longer has failed.
+const CLOSED: Duration = Duration::from_secs(5);
 /// Rough cost of a key's place in the tree, in bytes.
 const PLACE_BYTES: usize = 112;
 
@@ -37,6 +40,8 @@ struct RegionLocks {
     term: u64,
     version: u64,
     locks: Locks,
+    /// The lead is about to be handed over: until then new locks are replicated.
+    closed_until: Option<Instant>,
 }
 
 #[derive(Default)]
@@ -110,7 +115,7 @@ impl MemoryLocks {
                 .partition::<Locks, _>(|(k, _)| in_range(k, &region.start_key, &region.end_key));
             parent.locks = kept;
             if !moved.is_empty() {
-                let state = RegionLocks { term: FIRST_TERM, version, locks: moved };
+                let state = RegionLocks { term: FIRST_TERM, version, locks: moved, closed_until: None };
                 self.0.regions.insert(region.id, Arc::new(Mutex::new(state)));
             }
         }
@@ -212,37 +217,54 @@ impl RegionView {
         (state.term == self.term && state.version == self.version).then(|| f(&mut state.locks))
     }
 
+    fn state(&mut self) -> &Mutex<RegionLocks> {
+        let fresh = || {
+            Arc::new(Mutex::new(RegionLocks {
+                term: self.term,
+                version: self.version,
+                ..RegionLocks::default()
+            }))
+        };
+        self.locks
+            .get_or_insert_with(|| self.inner.regions.entry(self.region_id).or_insert_with(fresh).clone())
+    }
+
+    /// Takes no more locks for a while; answers the keys (PD form) that have some.
+    pub fn close(&mut self) -> Vec<Vec<u8>> {
+        let mut state = self.state().lock();
+        state.closed_until = Some(Instant::now() + CLOSED);
+        state.locks.keys().map(|key| key.to_vec()).collect()
+    }
+
     /// The locks on `encoded`.
     #[must_use]
     pub fn get(&self, encoded: &[u8]) -> KeyLocks {
         self.with(|locks| locks.get(encoded).map(|stored| read(stored))).flatten().unwrap_or_default()
     }
 
-    /// Puts a lock in place of the one that its transaction has there; false when it has to be replicated: memory is short or the view is outdated.
+    /// Puts a lock in place of the one that its transaction has there; false when it has to be replicated: memory is short, the view is outdated, or the lead is handed over.
     #[must_use]
     pub fn put(&mut self, key: &Key, lock: Lock) -> bool {
         if self.inner.bytes.load(Ordering::Relaxed) + PLACE_BYTES > MEMORY_BYTES_MAX {
             return false;
         }
-        if self.locks.is_none() {
-            let fresh = || {
-                let state = RegionLocks { term: self.term, version: self.version, ..RegionLocks::default() };
-                Arc::new(Mutex::new(state))
-            };
-            self.locks = Some(self.inner.regions.entry(self.region_id).or_insert_with(fresh).clone());
+        // The region cannot be closed between the look and the lock.
+        let (term, version) = (self.term, self.version);
+        let mut state = self.state().lock();
+        if (state.term, state.version) != (term, version)
+            || state.closed_until.is_some_and(|until| Instant::now() < until)
+        {
+            return false;
         }
         let encoded = key.encoded();
-        let grown = self.with(|locks| {
-            let before = locks.get(encoded);
-            let mut held = before.map(|stored| read(stored)).unwrap_or_default();
-            held.retain(|old| old.start_ts != lock.start_ts);
-            held.push(lock);
-            let stored: Stored = locks_to_bytes(&held).into();
-            let bytes = (before.map_or(0, |stored| cost(encoded, stored)), cost(encoded, &stored));
-            locks.insert(encoded.into(), stored);
-            bytes
-        });
-        let Some((before, after)) = grown else { return false };
+        let before = state.locks.get(encoded);
+        let mut held = before.map(|stored| read(stored)).unwrap_or_default();
+        held.retain(|old| old.start_ts != lock.start_ts);
+        held.push(lock);
+        let stored: Stored = locks_to_bytes(&held).into();
+        let (before, after) = (before.map_or(0, |stored| cost(encoded, stored)), cost(encoded, &stored));
+        state.locks.insert(encoded.into(), stored);
+        drop(state);
         self.inner.bytes.fetch_add(after, Ordering::Relaxed);
         self.inner.bytes.fetch_sub(before, Ordering::Relaxed);
         true

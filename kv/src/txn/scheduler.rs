@@ -25,10 +25,12 @@ use crate::mvcc::reader::MvccReader;
 use crate::mvcc::txn::{MemoryChange, MvccTxn, SharedChange, TxnParts, merge_shared};
 use crate::mvcc::version_cache::VersionCaches;
 use crate::pd_client::{self, PdClient};
-use crate::raftstore::{Modify, RaftKv, RegionSnapshot, WriteData};
+use crate::raftstore::{Modify, RaftKv, RegionEvent, RegionObserver, RegionSnapshot, WriteData};
 
 /// How far a client's timestamp may be ahead of what is known of the placement driver's clock: as late as this knowledge can be.
 const UNCERTAINTY: Duration = Duration::from_millis(100);
+
+const LOCKS_PER_WRITE: usize = 4096;
 
 /// Where fresh timestamps come from.
 #[async_trait]
@@ -67,6 +69,22 @@ struct Inner {
 /// Runs transactional commands on a store. Cheap to clone.
 #[derive(Clone)]
 pub struct Scheduler(Arc<Inner>);
+
+/// Sees to it that a hand-over costs no lock.
+struct LockKeeper(std::sync::Weak<Inner>);
+
+impl RegionObserver for LockKeeper {
+    fn on_region_event(&self, _: &RegionEvent) {}
+
+    fn before_hand_over(&self, region: &kvrpcpb::Context) -> Option<futures::future::BoxFuture<'static, ()>> {
+        let (scheduler, region) = (Scheduler(self.0.upgrade()?), region.clone());
+        Some(Box::pin(async move {
+            if let Err(error) = scheduler.replicate_locks(&region).await {
+                tracing::debug!(region_id = region.region_id, %error, "locks in memory are not handed over");
+            }
+        }))
+    }
+}
 
 /// A writing command between its latches and its write.
 pub struct Started {
@@ -109,7 +127,7 @@ impl Scheduler {
     pub fn new(raft: Arc<dyn RaftKv>, timestamps: Arc<dyn TimestampSource>) -> Self {
         let memory_locks = MemoryLocks::default();
         raft.observe(Arc::new(memory_locks.clone()));
-        Scheduler(Arc::new(Inner {
+        let inner = Arc::new(Inner {
             raft,
             timestamps,
             pd_clock: PdClock::default(),
@@ -122,7 +140,9 @@ impl Scheduler {
             resolved: ResolvedTs::default(),
             other_stores: OnceLock::new(),
             versions: VersionCaches::default(),
-        }))
+        });
+        inner.raft.observe(Arc::new(LockKeeper(Arc::downgrade(&inner))));
+        Scheduler(inner)
     }
 
     /// Gives it a way to the other stores; once.
@@ -291,7 +311,11 @@ impl Scheduler {
                     let start_ts = lock.start_ts;
                     if view.put(&key, lock.clone()) {
                         added.push((key, start_ts));
-                    } else if lock.shared {
+                        continue;
+                    }
+                    // What it had in memory would hide the stored one.
+                    removed.push((key.clone(), start_ts));
+                    if lock.shared {
                         shared.push(SharedChange { key, start_ts, lock: Some(lock) });
                     } else {
                         let encoded = bytes::Bytes::copy_from_slice(key.encoded());
@@ -337,6 +361,22 @@ impl Scheduler {
             result
         });
         Ok(write.await?)
+    }
+
+    /// Replicates the locks that only this leader's memory holds, and those of the next moments: another peer is about to lead.
+    async fn replicate_locks(&self, ctx: &kvrpcpb::Context) -> Result<()> {
+        let snapshot = self.snapshot(ctx).await?;
+        let locked = self.0.memory_locks.view(snapshot.region(), snapshot.term()).close();
+        for encoded in locked.chunks(LOCKS_PER_WRITE) {
+            let keys: Vec<Key> = encoded.iter().filter_map(|key| Key::from_encoded(key).ok()).collect();
+            let (started, mut txn) = (self.start(ctx, keys.iter()).await?, MvccTxn::new());
+            for key in &keys {
+                started.view.get(key.encoded()).into_iter().for_each(|lock| txn.put_memory_lock(key, lock));
+            }
+
+            self.finish(ctx, started, txn, None).await?;
+        }
+        Ok(())
     }
 
     /// A command without extras: latches, snapshot, `act`, write.

@@ -25,7 +25,7 @@ use crate::replicated::command::SystemBatch;
 /// Record of the replicated state that holds the cluster's id, big-endian.
 pub const CLUSTER_ID_KEY: &[u8] = b"cluster/id";
 const BOOTSTRAPPED_KEY: &[u8] = b"cluster/bootstrapped";
-const STORE_PREFIX: &[u8] = b"cluster/store/";
+pub(crate) const STORE_PREFIX: &[u8] = b"cluster/store/";
 const REGION_PREFIX: &[u8] = b"cluster/region/";
 
 /// How long changes of regions are collected before they are written.

@@ -20,7 +20,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use prost::Message as _;
-use raft::eraftpb::Message;
+use raft::eraftpb::{HardState, Message, Snapshot};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use self::command::{Command, Op, Outcome, SystemBatch};
@@ -38,6 +38,9 @@ pub const COMMAND_SIZE_BYTES_MAX: usize = 16 << 20;
 const ELECTION_TICKS: u64 = 20;
 /// A leader's heartbeats, in ticks.
 const HEARTBEAT_TICKS: u64 = 3;
+
+/// Raft ids that are equal modulo this have the same seat: one replaces the other.
+pub const SEATS: u64 = 8;
 
 /// Carries raft messages to the other members. Messages may be lost, doubled and reordered.
 pub trait Outbox: Send {
@@ -191,7 +194,7 @@ impl Replicated {
     ) -> Result<Self> {
         let fresh = !dir.exists();
         let (log, image) = RaftLog::open(dir, &options.voters)?;
-        if log.voters() != options.voters {
+        if !log.voters().iter().all(|id| options.voters.contains(&(id % SEATS))) {
             return Err(Error::Config(format!(
                 "the raft group in {} has {} members, the configuration {}",
                 dir.display(),
@@ -327,6 +330,30 @@ impl Replicated {
         drop(self.requests.send(Request::TransferLeader(to)).await);
         let gone = roles.wait_for(|role| !role.leading);
         tokio::time::timeout(timeout, gone).await.is_ok_and(|role| role.is_ok())
+    }
+
+    /// While this member leads, it sees to it that these vote, each in place of whoever has its seat.
+    pub async fn seat(&self, successors: Vec<u64>) {
+        drop(self.requests.send(Request::Seat(successors)).await);
+    }
+
+    /// Makes the stopped member in `dir` the only voter. All of its log counts as committed, and then what `change` makes of that.
+    pub fn go_on_alone(dir: &Path, raft_id: u64, change: impl FnOnce(&State) -> SystemBatch) -> Result<()> {
+        let (mut log, image) = RaftLog::open(dir, &[raft_id])?;
+        let mut state = State::from_image(image);
+        for data in log.commands() {
+            state.apply(
+                Command::decode(data)
+                    .map_err(|e| Error::Undetermined(format!("a log entry does not decode: {e}")))?,
+            );
+        }
+        state.apply(Command { op: Some(Op::System(change(&state))) });
+        let hard_state = HardState { term: log.hard_state().term + 1, ..HardState::default() };
+        let mut snapshot = Snapshot::default();
+        let described = snapshot.mut_metadata();
+        (described.index, described.term) = (log.last_entry() + 1, hard_state.term);
+        described.mut_conf_state().voters = vec![raft_id];
+        log.install(&snapshot, &hard_state, state.image())
     }
 
     /// Answers what is under way and stops the thread.

@@ -9,14 +9,14 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use prost::Message as _;
-use raft::eraftpb::{Entry, EntryType, Message, MessageType, Snapshot};
+use raft::eraftpb::{ConfChange, ConfChangeType, Entry, EntryType, Message, MessageType, Snapshot};
 use raft::{INVALID_ID, RawNode, ReadState, Ready, SnapshotStatus, StateRole};
 use tokio::sync::mpsc;
 
 use super::command::{Command, Outcome, StateImage};
 use super::raft_log::RaftLog;
 use super::state::State;
-use super::{ELECTION_TICKS, HEARTBEAT_TICKS, Options, Outbox, Role, Shared};
+use super::{ELECTION_TICKS, HEARTBEAT_TICKS, Options, Outbox, Role, SEATS, Shared};
 use crate::error::{Error, Result};
 
 /// Requests taken before one sync.
@@ -46,6 +46,8 @@ pub enum Request {
     SnapshotSent(u64, bool),
     /// Hand the lead to a member; 0 = to the most up-to-date one.
     TransferLeader(u64),
+    /// These are to vote.
+    Seat(Vec<u64>),
     /// Answer what is under way and end.
     Stop,
 }
@@ -69,6 +71,8 @@ pub(super) struct Node {
     next_heartbeat: u64,
     /// Until then no vote is given: before its restart this member may have promised a leader not to.
     no_vote_until: Option<Instant>,
+    /// Who are to vote in place of others.
+    successors: Vec<u64>,
     role: Role,
 }
 
@@ -103,6 +107,7 @@ impl Node {
             heartbeats: HashMap::new(),
             next_heartbeat: 1,
             no_vote_until: (!fresh).then(|| Instant::now() + options.election_timeout),
+            successors: Vec::new(),
             role: Role::default(),
         })
     }
@@ -155,6 +160,7 @@ impl Node {
                 self.raft.report_snapshot(id, status);
             }
             Request::TransferLeader(to) => self.transfer_leader(to),
+            Request::Seat(successors) => self.successors = successors,
             Request::Stop => return true,
         }
         false
@@ -180,6 +186,10 @@ impl Node {
 
     fn step(&mut self, message: Message) {
         self.shared.stats.messages_received.fetch_add(1, Ordering::Relaxed);
+        if message.to != self.raft.raft.id {
+            // For the one whom this member has replaced.
+            return;
+        }
         let asks_for_vote =
             matches!(message.get_msg_type(), MessageType::MsgRequestVote | MessageType::MsgRequestPreVote);
         if asks_for_vote && self.no_vote_until.is_some_and(|until| Instant::now() < until) {
@@ -199,7 +209,33 @@ impl Node {
             self.next_heartbeat += 1;
             self.heartbeats.insert(number, Instant::now());
             self.raft.read_index(number.to_le_bytes().to_vec());
+            self.seat_next();
         }
+    }
+
+    /// One step at a time: the lost member goes, then its successor comes.
+    fn seat_next(&mut self) {
+        let voters = self.raft.store().voters();
+        let holder = |id: u64| voters.iter().copied().find(|voter| voter % SEATS == id % SEATS);
+        let Some(&next) = self.successors.iter().find(|id| holder(**id) < Some(**id)) else { return };
+        let (change_type, node_id) =
+            holder(next).map_or((ConfChangeType::AddNode, next), |lost| (ConfChangeType::RemoveNode, lost));
+        if !self.raft.raft.has_pending_conf()
+            && let Err(error) = self
+                .raft
+                .propose_conf_change(Vec::new(), ConfChange { change_type, node_id, ..ConfChange::default() })
+        {
+            tracing::debug!(%error, "a change of members is tried again");
+        }
+    }
+
+    fn change_members(&mut self, entry: &Entry) -> Result<()> {
+        let change = <ConfChange as protobuf::Message>::parse_from_bytes(entry.get_data())
+            .map_err(raft::Error::from)?;
+        let members = self.raft.apply_conf_change(&change)?;
+        tracing::info!(voters = ?members.voters, "the members have changed");
+        let image = self.shared.state.read().image();
+        self.raft.mut_store().set_members(members, entry.index, image)
     }
 
     fn transfer_leader(&mut self, to: u64) {
@@ -310,6 +346,9 @@ impl Node {
             assert!(index == self.applied + 1, "entry {index} applied after {}", self.applied);
             self.applied = index;
             self.applied_term = entry.get_term();
+            if entry.get_entry_type() == EntryType::EntryConfChange {
+                self.change_members(&entry)?;
+            }
             if entry.get_entry_type() != EntryType::EntryNormal || entry.get_data().is_empty() {
                 continue;
             }

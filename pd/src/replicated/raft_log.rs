@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use prost::Message as _;
 use protobuf::Message as _;
-use raft::eraftpb::{ConfState, Entry, HardState, Snapshot};
+use raft::eraftpb::{ConfState, Entry, EntryType, HardState, Snapshot};
 use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 
 use super::command::StateImage;
@@ -212,6 +212,18 @@ impl RaftLog {
         self.snapshot_index = index;
         self.snapshot_term = term;
         Ok(())
+    }
+
+    /// Other members vote from `applied` on. That is kept in a snapshot, which new ones need anyway.
+    pub fn set_members(&mut self, members: ConfState, applied: u64, image: StateImage) -> Result<()> {
+        self.conf_state = members;
+        self.compact(applied, image)
+    }
+
+    /// The commands behind the snapshot, committed or not.
+    pub fn commands(&self) -> impl Iterator<Item = &[u8]> {
+        let normal = self.entries.iter().filter(|entry| entry.get_entry_type() == EntryType::EntryNormal);
+        normal.map(Entry::get_data).filter(|data| !data.is_empty())
     }
 
     /// Who votes, as the directory knows it.

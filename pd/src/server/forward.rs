@@ -12,9 +12,10 @@ use axum::http::{HeaderValue, StatusCode, Uri, Version, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use parking_lot::Mutex;
+use rutile_net::Dial;
 use tonic::Status;
 use tonic::client::GrpcService;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 
 use super::PdService;
 
@@ -34,13 +35,12 @@ impl Channels {
         if let Some(channel) = channels.get(url) {
             return Ok(channel.clone());
         }
-        let endpoint = Endpoint::from_shared(url.to_owned()).map_err(|e| format!("{url}: {e}"))?;
+        let endpoint = rutile_net::endpoint(url).map_err(|e| format!("{url}: {e}"))?;
         let channel = endpoint
             .connect_timeout(CONNECT_TIMEOUT)
-            .tcp_nodelay(true)
             .http2_keep_alive_interval(Duration::from_secs(2))
             .keep_alive_timeout(Duration::from_secs(2))
-            .connect_lazy();
+            .dial_lazy();
         channels.insert(url.to_owned(), channel.clone());
         Ok(channel)
     }

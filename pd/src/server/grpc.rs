@@ -15,11 +15,13 @@ use rutile_proto::health::health_server::{Health, HealthServer};
 use rutile_proto::health::{HealthCheckRequest, HealthCheckResponse};
 use rutile_proto::keyspacepb::keyspace_server::{Keyspace, KeyspaceServer};
 use rutile_proto::keyspacepb::{LoadKeyspaceRequest, LoadKeyspaceResponse};
+use rutile_proto::meta_storagepb::meta_storage_server::MetaStorageServer;
 use rutile_proto::pdpb::pd_server::{Pd, PdServer};
 use rutile_proto::pdpb::*;
+use rutile_proto::resource_manager::resource_manager_server::ResourceManagerServer;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{PdService, forward, http, watch};
+use super::{PdService, forward, http, meta_storage, watch};
 
 /// Largest request: a transaction of the etcd service or a long split report.
 const MESSAGE_SIZE_BYTES_MAX: usize = 32 << 20;
@@ -37,9 +39,12 @@ pub fn router(service: Arc<PdService>) -> axum::Router {
         .add_service(ClusterServer::new(api.clone()))
         .add_service(MaintenanceServer::new(api.clone()))
         .add_service(HealthServer::new(api))
+        .add_service(MetaStorageServer::new(meta_storage::Api(service.clone())))
+        .add_service(ResourceManagerServer::new(meta_storage::Api(service.clone())))
         .prepare()
         .into_axum_router()
         .merge(http::router(service.clone()))
+        .merge(rutile_net::Vitals::router())
         .layer(axum::middleware::from_fn_with_state(service, forward::to_leader))
 }
 
@@ -92,6 +97,8 @@ impl Pd for Api {
         update_gc_safe_point, update_gc_safe_point, UpdateGcSafePointRequest, UpdateGcSafePointResponse;
         update_service_gc_safe_point, update_service_gc_safe_point,
             UpdateServiceGcSafePointRequest, UpdateServiceGcSafePointResponse;
+        is_snapshot_recovering, is_snapshot_recovering, IsSnapshotRecoveringRequest, IsSnapshotRecoveringResponse;
+        report_min_resolved_ts, report_min_resolved_ts, ReportMinResolvedTsRequest, ReportMinResolvedTsResponse;
         get_gc_state, get_gc_state, GetGcStateRequest, GetGcStateResponse;
         advance_txn_safe_point, advance_txn_safe_point, AdvanceTxnSafePointRequest, AdvanceTxnSafePointResponse;
     }

@@ -37,6 +37,7 @@ pub fn router(service: Arc<PdService>) -> Router {
         .route("/pd/api/v1/cluster", get(cluster))
         .route("/pd/api/v1/version", get(|| async { Json(json!({ "version": env!("CARGO_PKG_VERSION") })) }))
         .route("/health", get(|| async { Json(json!({ "health": "true" })) }))
+        .route("/status", get(status))
         .route("/metrics", get(metrics))
         .merge(http_admin::router())
         .with_state(service)
@@ -115,6 +116,11 @@ async fn members(State(service): Service) -> Json<Value> {
     }))
 }
 
+async fn status(State(service): Service) -> Json<Value> {
+    let state = if service.leader_member().is_some() { "ready" } else { "waiting" };
+    Json(json!({ "version": env!("CARGO_PKG_VERSION"), "state": state, "leads": service.leading().is_ok() }))
+}
+
 async fn leader(State(service): Service) -> Response {
     found(service.leader_member().as_ref().map(member), "no leader")
 }
@@ -130,11 +136,28 @@ async fn health(State(service): Service) -> Json<Value> {
 }
 
 async fn cluster(State(service): Service) -> Result<Json<Value>, NotLeading> {
+    let (leading, release) = (service.leading()?, service.release());
+    let (config, view) = (leading.scheduling.config(), leading.cluster.view());
     Ok(Json(json!({
         "id": service.cluster_id(),
-        "max_peer_count": service.leading()?.scheduling.config().max_replicas,
-        "is_bootstrapped": service.leading()?.cluster.view().bootstrapped,
+        "release": release.map(|release| release.to_string()),
+        "max_peer_count": config.max_replicas,
+        "is_bootstrapped": view.bootstrapped,
+        "regions": view.regions.len(),
+        "regions_lacking_replicas": lacking_replicas(&view, &config, service.clock.now_ms()),
     })))
+}
+
+/// Regions with fewer replicas on stores that answer than they could have.
+fn lacking_replicas(view: &crate::cluster::View, config: &ScheduleConfig, now_ms: u64) -> usize {
+    let wanted =
+        view.stores.iter().filter(|store| !store.is_tombstone()).count().min(config.max_replicas as usize);
+    let answers = |peer: &&Peer| {
+        view.stores
+            .get(peer.store_id)
+            .is_some_and(|store| matches!(Health::of(store, config, now_ms), Health::Up | Health::Offline))
+    };
+    view.regions.iter().filter(|region| region.meta.peers.iter().filter(answers).count() < wanted).count()
 }
 
 async fn hot_write(State(service): Service) -> Result<Json<Value>, NotLeading> {
@@ -155,16 +178,32 @@ fn hot(service: &PdService, flow: Flow) -> Result<Json<Value>, NotLeading> {
 }
 
 async fn metrics(State(service): Service) -> String {
+    // Only the leader knows.
+    service.metrics.store_states.reset();
+    service.metrics.store_bytes.reset();
+    service.metrics.regions_unwell.set(0);
     if let Ok(leading) = service.leading() {
         let view = leading.cluster.view();
         service.metrics.regions.set(view.regions.len() as i64);
         service.metrics.stores.set(view.stores.iter().count() as i64);
-        service.metrics.store_states.reset();
+
         let (config, now_ms) = (leading.scheduling.config(), service.clock.now_ms());
         for store in view.stores.iter() {
             let state = Health::of(store, &config, now_ms).name();
             service.metrics.store_states.with_label_values(&[state]).inc();
+            if let Some(stats) = store.stats.filter(|_| !store.is_tombstone()) {
+                for (kind, bytes) in
+                    [("used", stats.used_size), ("available", stats.available), ("capacity", stats.capacity)]
+                {
+                    service
+                        .metrics
+                        .store_bytes
+                        .with_label_values(&[store.meta.address.as_str(), kind])
+                        .set(bytes as i64);
+                }
+            }
         }
+        service.metrics.regions_unwell.set(lacking_replicas(&view, &config, now_ms) as i64);
         let controller = leading.scheduling.controller.lock();
         for (reason, event, count) in controller.counts() {
             service.metrics.operators.with_label_values(&[reason, event]).set(count as i64);
@@ -192,7 +231,7 @@ async fn metrics(State(service): Service) -> String {
     ] {
         service.metrics.raft.with_label_values(&[name]).set(value);
     }
-    service.metrics.text()
+    service.metrics.text() + &rutile_net::Vitals::metrics()
 }
 
 fn found(value: Option<Value>, missing: &str) -> Response {

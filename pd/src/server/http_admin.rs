@@ -323,7 +323,13 @@ pub async fn decommission(State(service): Service, Path(id): Path<u64>) -> Answe
         let staying = cluster.stores.values().filter(|store| store.id != id && store.health == Health::Up);
         (staying.count(), cluster.config.max_replicas as usize)
     });
-    if staying < wanted {
+    let has_peers = leading
+        .cluster
+        .view()
+        .regions
+        .iter()
+        .any(|region| region.meta.peers.iter().any(|peer| peer.store_id == id));
+    if staying < wanted && has_peers {
         return Err(Refused::Bad(format!(
             "store {id} cannot leave: {staying} other stores are up, and max-replicas is {wanted}"
         )));

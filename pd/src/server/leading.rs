@@ -32,6 +32,8 @@ pub struct Leading {
     pub leases: Arc<Leases>,
     /// Settings and operators.
     pub scheduling: Scheduling,
+    /// No store joins while the cluster's release is raised.
+    pub releasing: tokio::sync::Mutex<()>,
     tasks: Mutex<Vec<JoinHandle<()>>>,
 }
 
@@ -79,6 +81,7 @@ impl PdService {
             scheduling: Scheduling::open(&self.store, self.initial_schedule_config()),
             cluster,
             leases,
+            releasing: Default::default(),
             tasks: Mutex::new(tasks),
         };
         self.tso.begin(term).await?;
@@ -149,12 +152,16 @@ impl PdService {
                 incarnation: introduction.incarnation,
                 client_url: introduction.client_url,
                 version: introduction.version,
+                successor_id: introduction.successor_id,
+                peer_url: introduction.peer_url,
             };
             let known = self.member_record(&name);
             if known.as_ref() == Some(&record) {
                 continue;
             }
-            if known.is_some_and(|known| known.incarnation != record.incarnation) && self.members.is_group() {
+            if known.is_some_and(|known| !known.admits(record.incarnation, record.successor_id))
+                && self.members.is_group()
+            {
                 continue; // refused when it introduces itself again
             }
             batch = batch.put(key, record.encode_to_vec());
@@ -162,6 +169,15 @@ impl PdService {
         if !batch.puts.is_empty() {
             store.write_system(batch).await?;
         }
+        let records = self.members.others().filter_map(|member| self.member_record(&member.name));
+        store
+            .seat(
+                records
+                    .filter(|record| record.incarnation != 0 && record.successor_id != 0)
+                    .map(|record| record.successor_id)
+                    .collect(),
+            )
+            .await;
         Ok(())
     }
 }

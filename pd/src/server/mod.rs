@@ -8,9 +8,12 @@ mod http;
 mod http_admin;
 mod leading;
 mod listener;
+mod meta_storage;
 mod peers;
 mod presplit;
+mod recover;
 mod regions;
+mod release;
 mod scheduling;
 mod service;
 mod watch;
@@ -33,6 +36,7 @@ use crate::replicated::{Inbox, Options, Replicated};
 use crate::tso::{Clock, SystemClock, Tso};
 
 use self::listener::Listener;
+pub use self::recover::recover;
 pub use self::service::PdService;
 
 /// How long a leader that stops waits for another one.
@@ -64,7 +68,7 @@ impl Server {
         let (inbox, receiver) = Replicated::channel();
         let (outbox, queues) = peers::GrpcOutbox::new(&members, inbox.clone());
         let options = Options {
-            raft_id: members.me().raft_id,
+            raft_id: members.raft_id(),
             voters: members.all().iter().map(|member| member.raft_id).collect(),
             log_size_bytes_max: config.log_size_bytes_max,
             election_timeout: Duration::from_millis(config.election_timeout_ms),
@@ -116,7 +120,8 @@ impl Server {
     /// Serves gRPC and HTTP/1.1 on a bound socket until [`Server::shutdown`].
     pub async fn serve(&self, listener: TcpListener) -> Result<SocketAddr> {
         let address = listener.local_addr().map_err(Error::io("client address"))?;
-        let listener = Listener::spawn(listener, grpc::router(self.service.clone()), self.service.clone());
+        let listener =
+            Listener::for_clients(listener, grpc::router(self.service.clone()), self.service.clone());
         self.listeners.lock().await.push(listener);
         Ok(address)
     }
@@ -125,7 +130,7 @@ impl Server {
     pub async fn serve_peers(&self, listener: TcpListener) -> Result<SocketAddr> {
         let address = listener.local_addr().map_err(Error::io("peer address"))?;
         let router = peers::router(self.service.clone(), self.inbox.clone());
-        self.listeners.lock().await.push(Listener::spawn(listener, router, self.service.clone()));
+        self.listeners.lock().await.push(Listener::for_members(listener, router));
         Ok(address)
     }
 

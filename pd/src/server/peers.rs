@@ -11,17 +11,19 @@ use bytes::Bytes;
 use futures::StreamExt;
 use protobuf::Message as _;
 use raft::eraftpb::{Message, MessageType};
+use rutile_net::Dial;
 use rutile_proto::pdpeerpb::peer_client::PeerClient;
 use rutile_proto::pdpeerpb::peer_server::{Peer, PeerServer};
 use rutile_proto::pdpeerpb::{Chunk, Done, Introduction};
+use rutile_proto::release::{Feature, Release};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::PdService;
-use crate::members::Members;
-use crate::replicated::{Inbox, Outbox};
+use crate::members::{Member, Members};
+use crate::replicated::{Inbox, Outbox, SEATS};
 
 /// Messages that may wait for one member.
 const QUEUE_MAX: usize = 4096;
@@ -59,7 +61,7 @@ impl GrpcOutbox {
 impl Outbox for GrpcOutbox {
     fn send(&mut self, message: Message) {
         let (to, snapshot) = (message.to, message.get_msg_type() == MessageType::MsgSnapshot);
-        let Some(queue) = self.queues.get(&to) else { return };
+        let Some(queue) = self.queues.get(&(to % SEATS)) else { return };
         if queue.try_send(message).is_err() {
             self.inbox.unreachable(to);
             if snapshot {
@@ -76,14 +78,17 @@ pub async fn run_sender(
     raft_id: u64,
     mut queue: mpsc::Receiver<Message>,
 ) {
-    let Some(url) = service.members.by_raft_id(raft_id).map(|member| member.peer_url.clone()) else { return };
+    let Some(member) = service.members.by_raft_id(raft_id) else { return };
     let mut refused_at: Option<tokio::time::Instant> = None;
     loop {
-        let refused = match session(&service, &inbox, raft_id, &url, &mut queue).await {
+        let url = service.peer_url(member);
+        let refused = match session(&service, &inbox, &url, &mut queue).await {
             Ok(()) => return,
             Err(status) => status,
         };
-        inbox.unreachable(raft_id);
+        inbox.unreachable(
+            service.member_record(&member.name).map_or(0, |known| known.successor_id).max(raft_id),
+        );
         if refused.code() == Code::FailedPrecondition
             && refused_at.is_none_or(|at| at.elapsed() > REFUSAL_LOG_INTERVAL)
         {
@@ -115,7 +120,6 @@ async fn lost(inbox: &Inbox, message: &Message) {
 async fn session(
     service: &Arc<PdService>,
     inbox: &Inbox,
-    raft_id: u64,
     url: &str,
     queue: &mut mpsc::Receiver<Message>,
 ) -> Result<(), Status> {
@@ -140,7 +144,7 @@ async fn session(
             message = queue.recv() => {
                 let Some(message) = message else { return Ok(()) };
                 if message.get_msg_type() == MessageType::MsgSnapshot {
-                    tokio::spawn(send_snapshot(service.clone(), inbox.clone(), raft_id, client.clone(), message));
+                    tokio::spawn(send_snapshot(service.clone(), inbox.clone(), message.to, client.clone(), message));
                     continue;
                 }
                 for chunk in cut(&message) {
@@ -181,13 +185,12 @@ fn cut(message: &Message) -> Vec<Chunk> {
 }
 
 async fn connect(url: &str) -> Result<Channel, Status> {
-    let endpoint = Endpoint::from_shared(url.to_owned()).map_err(|e| Status::internal(e.to_string()))?;
+    let endpoint = rutile_net::endpoint(url).map_err(|e| Status::internal(e.to_string()))?;
     let endpoint = endpoint
         .connect_timeout(CONNECT_TIMEOUT)
-        .tcp_nodelay(true)
         .http2_keep_alive_interval(Duration::from_secs(1))
         .keep_alive_timeout(Duration::from_secs(2));
-    endpoint.connect().await.map_err(|e| Status::unavailable(e.to_string()))
+    endpoint.dial().await.map_err(|e| Status::unavailable(e.to_string()))
 }
 
 /// Asks every member that can be reached whether it accepts this one; the first refusal is the answer.
@@ -203,7 +206,7 @@ pub async fn ask_all(service: &PdService) -> Result<(), String> {
             _ => Ok(()), // it is not there, or not ready
         }
     };
-    let asked = service.members.others().map(|member| ask(member.peer_url.clone()));
+    let asked = service.members.others().map(|member| ask(service.peer_url(member)));
     futures::future::join_all(asked).await.into_iter().collect()
 }
 
@@ -234,7 +237,7 @@ impl Peer for Api {
             first.from.ok_or_else(|| Status::invalid_argument("the sender did not introduce itself"))?;
         self.service.check_introduction(&from)?;
         let sender = self.service.members.all().iter().find(|member| member.name == from.name);
-        let sender = sender.map_or(0, |member| member.raft_id);
+        let sender = sender.map_or(0, |member| member.raft_id.max(from.successor_id));
         let mut data = Vec::new();
         while let Some(chunk) = chunks.next().await {
             let chunk = chunk?;
@@ -266,6 +269,8 @@ impl PdService {
             cluster_id: self.cluster_id(),
             incarnation: self.members.incarnation,
             client_url: self.config.client_url(),
+            successor_id: self.members.successor_id,
+            peer_url: self.members.me().peer_url.clone(),
             version: format!("v{}", env!("CARGO_PKG_VERSION")),
         }
     }
@@ -273,7 +278,36 @@ impl PdService {
     pub(super) fn check_introduction(&self, other: &Introduction) -> Result<(), Status> {
         let known = self.member_record(&other.name);
         let checked = self.members.check(other, self.cluster_id(), known.as_ref());
-        checked.map_err(Status::failed_precondition)
+        checked.map_err(Status::failed_precondition)?;
+        if other.successor_id != 0 {
+            let is_old = |member: &rutile_proto::pdpb::Member| {
+                member.name != other.name
+                    && Release::parse(&member.binary_version)
+                        .is_some_and(|release| !release.has(Feature::MemberChanges))
+            };
+            if let Some(old) = self.all_members().into_iter().find(is_old) {
+                return Err(Status::failed_precondition(format!(
+                    "upgrade member {} before another one is replaced",
+                    old.name
+                )));
+            }
+        }
+        Release::parse(&other.version)
+            .map_or(Ok(()), |release| self.admits(release))
+            .map_err(Status::failed_precondition)
+    }
+
+    /// Where a member is: a successor may be elsewhere than the list says.
+    pub(super) fn peer_url(&self, member: &Member) -> String {
+        let told = self
+            .introductions
+            .lock()
+            .get(&member.name)
+            .map(|told| (told.successor_id, told.peer_url.clone()));
+        let known = self.member_record(&member.name).map(|known| (known.successor_id, known.peer_url));
+        told.max(known)
+            .filter(|(successor_id, _)| *successor_id != 0)
+            .map_or_else(|| member.peer_url.clone(), |(_, url)| url)
     }
 
     pub(super) fn take_introduction(&self, other: Introduction) {

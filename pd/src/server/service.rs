@@ -21,6 +21,7 @@ use rutile_proto::pdpb::{
     UpdateServiceGcSafePointResponse, keyspace_scope,
 };
 use rutile_proto::pdpeerpb::Introduction;
+use rutile_proto::release::Release;
 use tokio::sync::Notify;
 use tonic::Status;
 
@@ -137,7 +138,7 @@ impl PdService {
         Member {
             name: member.name.clone(),
             member_id: self.member_id_of(&member.name),
-            peer_urls: vec![member.peer_url.clone()],
+            peer_urls: vec![rutile_net::url(&self.peer_url(member))],
             client_urls: Some(record.client_url).into_iter().filter(|url| !url.is_empty()).collect(),
             binary_version: record.version,
             ..Default::default()
@@ -150,7 +151,7 @@ impl PdService {
         Member {
             name: self.config.name.clone(),
             member_id: self.member_id(),
-            peer_urls: vec![self.members.me().peer_url.clone()],
+            peer_urls: vec![rutile_net::url(&self.members.me().peer_url)],
             client_urls: vec![self.config.client_url()],
             binary_version: format!("v{}", env!("CARGO_PKG_VERSION")),
             deploy_path: self.config.data_dir.display().to_string(),
@@ -192,6 +193,7 @@ impl PdService {
             leader: leader.clone(),
             etcd_leader: leader,
             tso_allocator_leaders: Default::default(),
+            cluster_release: self.release().map(|release| release.to_string()).unwrap_or_default(),
         })
     }
 
@@ -279,7 +281,12 @@ impl PdService {
                 header: self.error(ErrorType::Unknown, "invalid put store request"),
             });
         };
+        let _releasing = leading.releasing.lock().await;
+        if let Err(text) = self.admits(Release::of_store(&store.version)) {
+            return Ok(PutStoreResponse { header: self.error(ErrorType::IncompatibleVersion, text) });
+        }
         let result = self.metrics.time_write(leading.cluster.put_store(store, self.clock.now_ms())).await?;
+        self.raise_release(&leading).await?;
         Ok(PutStoreResponse { header: result.map_or_else(|refused| self.refusal(refused), |()| self.ok()) })
     }
 
@@ -311,6 +318,10 @@ impl PdService {
             let header = self.error(ErrorType::Unknown, "invalid store heartbeat: no stats");
             return Ok(StoreHeartbeatResponse { header });
         };
+        if let Ok(_releasing) = leading.releasing.try_lock() {
+            // Members have come or gone.
+            self.raise_release(&leading).await?;
+        }
         let store_id = stats.store_id;
         let tombstone = leading.cluster.view().stores.get(store_id).is_some_and(|info| info.is_tombstone());
         let header = if tombstone {
@@ -321,6 +332,24 @@ impl PdService {
             self.error(ErrorType::Unknown, format!("invalid store ID {store_id}, not found"))
         };
         Ok(StoreHeartbeatResponse { header })
+    }
+
+    /// TiKV asks at its start. Clusters are not restored from images of disks here.
+    pub async fn is_snapshot_recovering(
+        &self,
+        request: pdpb::IsSnapshotRecoveringRequest,
+    ) -> Result<pdpb::IsSnapshotRecoveringResponse, Status> {
+        self.check(request.header.as_ref())?;
+        Ok(pdpb::IsSnapshotRecoveringResponse { header: self.ok(), marked: false })
+    }
+
+    /// TiKV tells it every second. Nothing here needs it: stale reads ask the stores.
+    pub async fn report_min_resolved_ts(
+        &self,
+        request: pdpb::ReportMinResolvedTsRequest,
+    ) -> Result<pdpb::ReportMinResolvedTsResponse, Status> {
+        self.check(request.header.as_ref())?;
+        Ok(pdpb::ReportMinResolvedTsResponse { header: self.ok() })
     }
 
     /// The GC safe point.

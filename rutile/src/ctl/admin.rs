@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use rutile_net::http;
 use rutile_proto::codec;
 use serde_json::{Value, json};
 
@@ -25,7 +26,14 @@ fn print_all(list: &Value, none: &str) {
 impl Pd {
     /// Calls the HTTP API; `path` is below `/pd/api/v1`.
     pub(super) async fn http(&self, method: &str, path: &str, body: Option<Value>) -> Result<Value> {
-        show::http(&self.address, method, &format!("/pd/api/v1{path}"), body.as_ref()).await
+        http::call(&self.address, method, &format!("/pd/api/v1{path}"), body.as_ref()).await.map_err(
+            |error| {
+                Error::Ctl(match error {
+                    http::Error::Refused(reason) => format!("the placement driver answered: {reason}"),
+                    unreachable => unreachable.to_string(),
+                })
+            },
+        )
     }
 
     /// Calls the HTTP API and prints what it says.

@@ -1,17 +1,12 @@
 //! `rutile ctl`: looks at a running cluster.
 
-/// Prints a line, as `println!` does. Who reads no more (`| head`) ends the command without a word.
-macro_rules! say {
-    ($($text:tt)*) => { $crate::ctl::say_line(&format!($($text)*)) };
-}
-
 mod admin;
 mod keys;
 mod show;
 
 use std::collections::BTreeSet;
-use std::io::Write as _;
 
+use rutile_net::{Dial, bare, root_cause};
 use rutile_proto::codec;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::key::txn_pd_key;
@@ -23,20 +18,10 @@ use rutile_proto::pdpb::{
     TsoRequest,
 };
 use rutile_proto::tikvpb::tikv_client::TikvClient;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 
 use crate::cli::{CtlArgs, CtlCommand, RegionBy};
 use crate::error::{Error, Result};
-
-fn say_line(line: &str) {
-    if let Err(error) = writeln!(std::io::stdout(), "{line}") {
-        let is_closed = error.kind() == std::io::ErrorKind::BrokenPipe;
-        if !is_closed {
-            eprintln!("rutile: nothing can be printed: {error}");
-        }
-        std::process::exit(i32::from(!is_closed));
-    }
-}
 
 /// A connection to the placement driver.
 struct Pd {
@@ -47,7 +32,8 @@ struct Pd {
 
 /// Runs one command.
 pub async fn run(args: &CtlArgs) -> Result<()> {
-    let mut pd = connect(&args.pd).await?;
+    crate::security::of_operator(&args.cluster)?;
+    let mut pd = connect(&args.cluster.pd).await?;
     match &args.command {
         CtlCommand::Members => pd.members().await,
         CtlCommand::Stores => pd.stores().await,
@@ -56,7 +42,7 @@ pub async fn run(args: &CtlArgs) -> Result<()> {
         CtlCommand::Region { by: RegionBy::Id { id } } => pd.region_by_id(*id).await,
         CtlCommand::Region { by: RegionBy::Key { key } } => pd.region_by_key(&keys::parse(key)?).await,
         CtlCommand::Region { by: RegionBy::Table { table } } => {
-            let (start, end) = keys::table_range(table_id(&args.pd, table).await?);
+            let (start, end) = keys::table_range(table_id(&args.cluster.pd, table).await?);
             pd.scan(&txn_pd_key(&start), &txn_pd_key(&end), 0).await
         }
         CtlCommand::Operators { command } => pd.operators(command.as_ref()).await,
@@ -88,7 +74,7 @@ async fn table_id(endpoints: &[String], table: &str) -> Result<i64> {
 async fn connect(endpoints: &[String]) -> Result<Pd> {
     let mut reason = "no address given".to_string();
     for endpoint in endpoints {
-        let address = endpoint.trim_start_matches("http://").to_string();
+        let address = bare(endpoint).to_owned();
         match dial(&address).await {
             Ok(pd) => return Ok(pd),
             Err(text) => reason = text,
@@ -108,9 +94,9 @@ async fn dial(address: &str) -> std::result::Result<Pd, String> {
 
 /// A connection to a member, and the address of the leader it names.
 async fn dial_member(address: &str) -> std::result::Result<(Pd, Option<String>), String> {
-    let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(|e| e.to_string())?;
+    let endpoint = rutile_net::endpoint(address).map_err(|e| e.to_string())?;
     let timeout = std::time::Duration::from_secs(3);
-    let channel = endpoint.connect_timeout(timeout).connect().await.map_err(|e| root_cause(&e))?;
+    let channel = endpoint.connect_timeout(timeout).dial().await.map_err(|e| root_cause(&e))?;
     let mut stub = PdClient::new(channel).max_decoding_message_size(256 << 20);
     let members =
         stub.get_members(GetMembersRequest::default()).await.map_err(|e| e.message().to_string())?;
@@ -118,16 +104,8 @@ async fn dial_member(address: &str) -> std::result::Result<(Pd, Option<String>),
     let cluster_id = members.header.unwrap_or_default().cluster_id;
     let header = Some(RequestHeader { cluster_id, ..Default::default() });
     let leader = members.leader.and_then(|leader| leader.client_urls.into_iter().next());
-    let leader = leader.map(|url| url.trim_start_matches("http://").to_owned());
+    let leader = leader.map(|url| bare(&url).to_owned());
     Ok((Pd { stub, header, address: address.into() }, leader))
-}
-
-fn root_cause(error: &dyn std::error::Error) -> String {
-    let mut cause = error;
-    while let Some(source) = cause.source() {
-        cause = source;
-    }
-    cause.to_string()
 }
 
 fn failed(status: tonic::Status) -> Error {
@@ -220,9 +198,8 @@ impl Pd {
         let address = response.store.unwrap_or_default().address;
         let unreachable =
             |reason: String| Error::Ctl(format!("store {} at {address}: {reason}", leader.store_id));
-        let endpoint =
-            Endpoint::from_shared(format!("http://{address}")).map_err(|e| unreachable(e.to_string()))?;
-        let channel = endpoint.connect().await.map_err(|e| unreachable(root_cause(&e)))?;
+        let endpoint = rutile_net::endpoint(&address).map_err(|e| unreachable(e.to_string()))?;
+        let channel = endpoint.dial().await.map_err(|e| unreachable(root_cause(&e)))?;
         Ok((region, leader, TikvClient::new(channel).max_decoding_message_size(256 << 20)))
     }
 

@@ -2,39 +2,11 @@
 
 use rutile_proto::kvrpcpb::MvccInfo;
 use serde_json::Value;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 
 use super::keys::{self, show_bound};
-use crate::error::{Error, Result};
 
 /// Above lines of [`region`]. Size in MiB, flow in bytes per second.
 pub const REGION_HEADING: &str = "ID\tSTART\tEND\tEPOCH\tLEADER\tPEERS\tSIZE\tKEYS\tWRITTEN/S\tREAD/S";
-
-/// The HTTP API: the answer as JSON; a refusal as an error in its words.
-pub async fn http(address: &str, method: &str, path: &str, body: Option<&Value>) -> Result<Value> {
-    let fail = |e: std::io::Error| Error::Ctl(format!("http://{address}{path}: {e}"));
-    let mut stream = TcpStream::connect(address).await.map_err(fail)?;
-    let body = body.map(Value::to_string).unwrap_or_default();
-    let request = format!(
-        "{method} {path} HTTP/1.0\r\nHost: {address}\r\nConnection: close\r\nContent-Type: application/json\r\n\
-         Content-Length: {}\r\n\r\n{body}",
-        body.len()
-    );
-    stream.write_all(request.as_bytes()).await.map_err(fail)?;
-    let mut answer = Vec::new();
-    stream.read_to_end(&mut answer).await.map_err(fail)?;
-    let answer = String::from_utf8_lossy(&answer);
-    let no_answer = || Error::Ctl(format!("http://{address}{path}: no answer"));
-    let (head, body) = answer.split_once("\r\n\r\n").ok_or_else(no_answer)?;
-    let status = head.split_whitespace().nth(1).ok_or_else(no_answer)?;
-    let value: Value = serde_json::from_str(body).unwrap_or_else(|_| Value::from(body));
-    if status.starts_with('2') {
-        return Ok(value);
-    }
-    let reason = value["error"].as_str().map_or_else(|| body.to_owned(), str::to_owned);
-    Err(Error::Ctl(format!("the placement driver answered: {reason}")))
-}
 
 /// Above lines of [`store`]. Flow in bytes per second, followers' reads included.
 pub const STORE_HEADING: &str =
@@ -82,8 +54,9 @@ pub fn region(value: &Value) -> String {
         format!("{}@{}{role}", peer["id"], peer["store_id"])
     };
     let peers: Vec<String> = value["peers"].as_array().into_iter().flatten().map(peer).collect();
-    let leader = value["leader"].as_object().filter(|leader| leader["id"] != 0);
-    let leader = leader.map_or_else(|| "none".into(), |leader| peer(&Value::Object(leader.clone())));
+    // PD tells of a region without a leader one without fields.
+    let leader = Some(&value["leader"]).filter(|leader| leader["id"].as_u64() > Some(0));
+    let leader = leader.map_or_else(|| "none".into(), peer);
     format!(
         "{}\t{}\t{}\t{}:{}\t{leader}\t{}\t{}\t{}\t{}\t{}",
         value["id"],
@@ -114,5 +87,15 @@ pub fn versions(info: &MvccInfo) {
     }
     if info.lock.is_none() && info.writes.is_empty() {
         say!("no lock and no version");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_region_may_have_no_leader() {
+        for leader in [serde_json::json!({ "role_name": "Voter" }), serde_json::Value::Null] {
+            assert!(super::region(&serde_json::json!({ "id": 2, "leader": leader })).contains("\tnone\t"));
+        }
     }
 }

@@ -6,13 +6,14 @@ use std::path::{Path, PathBuf};
 use mysql_async::Conn;
 use mysql_async::prelude::Queryable;
 
-use super::load::{CHUNK_BYTES, TableLoad, TableName, forms_of, quoted, refused};
+use super::load::{CHUNK_BYTES, TableLoad, TableName, forms_of};
 use super::progress::Progress;
 use super::text::Place;
 use super::values::Form;
 use super::{Import, file};
 use crate::cli::ImportArgs;
 use crate::error::{Error, Result};
+use crate::remote::{quoted, refused};
 
 /// Loads a table from its files.
 pub async fn load(import: &Import, name: TableName, files: &[PathBuf]) -> Result<()> {

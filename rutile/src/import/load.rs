@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::StreamExt;
 use mysql_async::prelude::Queryable;
-use mysql_async::{Conn, OptsBuilder, Row};
+use mysql_async::{Conn, Row};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, JoinSet};
@@ -13,6 +13,7 @@ use tokio::task::{JoinHandle, JoinSet};
 use super::text::Place;
 use super::values::Form;
 use crate::error::{Error, Result};
+use crate::remote::{Server, quoted, refused};
 
 /// Bytes that are sent together.
 pub const CHUNK_BYTES: usize = 1 << 20;
@@ -20,44 +21,6 @@ pub const CHUNK_BYTES: usize = 1 << 20;
 const CHUNKS_AHEAD: usize = 4;
 /// Warnings of a table that are shown.
 const WARNINGS_SHOWN: usize = 5;
-
-/// The server, and who asks.
-#[derive(Debug, Clone)]
-pub struct Server {
-    pub host: String,
-    pub port: u16,
-    pub user: String,
-    pub password: Option<String>,
-}
-
-impl Server {
-    pub async fn connect(&self, database: &str) -> Result<Conn> {
-        let options = OptsBuilder::default()
-            .ip_or_hostname(self.host.clone())
-            .tcp_port(self.port)
-            .user(Some(self.user.clone()))
-            .pass(self.password.clone())
-            .prefer_socket(Some(false))
-            .db_name((!database.is_empty()).then(|| database.to_owned()));
-        let failed = |error| Error::Import(format!("{}:{}: {error}", self.host, self.port));
-        Conn::new(options).await.map_err(failed)
-    }
-}
-
-/// What a server has refused.
-pub fn refused(error: &mysql_async::Error) -> Error {
-    Error::Import(match error {
-        mysql_async::Error::Server(error) => {
-            format!("ERROR {} ({}): {}", error.code, error.state, error.message)
-        }
-        other => other.to_string(),
-    })
-}
-
-/// A name in quotes.
-pub fn quoted(name: &str) -> String {
-    format!("`{}`", name.replace('`', "``"))
-}
 
 /// A table with its database.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]

@@ -7,6 +7,7 @@
 mod checkpoint;
 mod fields;
 mod file;
+mod follow;
 mod foreign;
 mod load;
 mod parquet;
@@ -24,12 +25,13 @@ use std::time::Instant;
 use futures::{StreamExt, TryStreamExt, stream};
 
 use self::checkpoint::Checkpoint;
-use self::load::{Server, TableLoad};
+use self::load::TableLoad;
 use self::progress::Progress;
 use self::script::Script;
 use self::sources::Sources;
 use crate::cli::{Dialect, ImportArgs};
-use crate::error::{Error, Result};
+use crate::error::Result;
+use crate::remote::Server;
 
 /// What all parts of an import share.
 pub struct Import {
@@ -95,10 +97,11 @@ fn boxed<'a>(
 
 /// Runs the command.
 pub async fn run(args: &ImportArgs) -> Result<()> {
+    if let Some(url) = &args.follow {
+        return Box::pin(follow::run(url, args)).await;
+    }
     let sources = Sources::find(args)?;
-    let (host, port) = args.server.rsplit_once(':').unwrap_or((&args.server, "4000"));
-    let port = port.parse().map_err(|_| Error::Import(format!("{}: no such port", args.server)))?;
-    let server = Server { host: host.to_owned(), port, user: args.user.clone(), password: password(args)? };
+    let server = Server::of(&args.to)?;
     let progress = Progress::default();
     for file in sources.files() {
         progress.expect_bytes(file.metadata().map_or(0, |found| found.len()));
@@ -115,7 +118,8 @@ pub async fn run(args: &ImportArgs) -> Result<()> {
     let import = Arc::new(Import { args: args.clone(), server, jobs, progress, checkpoint });
     let begun = Instant::now();
     import.progress.show();
-    let done = import.run(sources).await;
+    let subject: Vec<_> = args.sources.iter().map(|path| path.display().to_string()).collect();
+    let done = import.progress.told(&import.server, &subject.join(", "), import.run(sources)).await;
     import.progress.end();
     match done {
         Ok(()) => {
@@ -137,12 +141,4 @@ pub async fn run(args: &ImportArgs) -> Result<()> {
             Err(error)
         }
     }
-}
-
-/// What the file says or, without one, the environment.
-fn password(args: &ImportArgs) -> Result<Option<String>> {
-    let Some(path) = &args.password_file else { return Ok(std::env::var("RUTILE_PASSWORD").ok()) };
-    let text = std::fs::read_to_string(path);
-    let text = text.map_err(|error| Error::Import(format!("{}: {error}", path.display())))?;
-    Ok(Some(text.trim_end_matches(['\r', '\n']).to_owned()))
 }

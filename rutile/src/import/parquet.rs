@@ -12,11 +12,12 @@ use mysql_async::prelude::Queryable;
 use parquet::arrow::arrow_reader::{ParquetRecordBatchReader, ParquetRecordBatchReaderBuilder};
 
 use super::file::unreadable;
-use super::load::{CHUNK_BYTES, TableLoad, TableName, quoted, refused, statement};
+use super::load::{CHUNK_BYTES, TableLoad, TableName, statement};
 use super::text::Place;
 use super::values::{Form, put};
 use super::{Import, fields};
 use crate::error::{Error, Result};
+use crate::remote::{quoted, refused};
 
 /// Rows that are read together.
 const BATCH_ROWS: usize = 4096;

@@ -5,6 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
+use mysql_async::prelude::Queryable;
+
+use crate::error::Result;
+use crate::remote::{Server, literal};
+
 const WIDTH: u64 = 30;
 /// A terminal is told this often,
 const OFTEN: Duration = Duration::from_millis(250);
@@ -65,6 +70,37 @@ impl Progress {
                 };
             }
         });
+    }
+
+    /// Tells the cluster how far `work` is, for its console. A server of another make refuses that, which does no harm.
+    pub async fn told<T>(
+        &self,
+        server: &Server,
+        subject: &str,
+        work: impl Future<Output = Result<T>>,
+    ) -> Result<T> {
+        let (mut conn, id) = (server.connect("").await?, uuid::Uuid::new_v4().as_u64_pair().0 >> 1);
+        let (end, mut ended) = tokio::sync::watch::channel(String::new());
+        let working = async {
+            let done = work.await;
+            end.send_replace(literal(&done.as_ref().map_or_else(ToString::to_string, |_| "done".to_owned())));
+            done
+        };
+        let telling = async {
+            loop {
+                let (done, all, end) = (
+                    self.0.bytes.load(Relaxed),
+                    self.0.bytes_all.load(Relaxed),
+                    ended.borrow_and_update().clone(),
+                );
+                let note = format!("ADMIN NOTE IMPORT {id} {} {done} OF {all} {end}", literal(subject));
+                if conn.query_drop(note).await.is_err() || !end.is_empty() {
+                    return;
+                }
+                let _ = tokio::time::timeout(Duration::from_secs(1), ended.changed()).await;
+            }
+        };
+        tokio::join!(working, telling).0
     }
 
     /// Prints a line of its own.

@@ -8,10 +8,11 @@ use mysql_async::prelude::Queryable;
 use rutile_sql::parser::lexer::{Lexer, Tok};
 
 use super::Import;
-use super::load::{CHUNK_BYTES, Ending, TableLoad, TableName, beside, forms_of, refused, statement};
+use super::load::{CHUNK_BYTES, Ending, TableLoad, TableName, beside, forms_of, statement};
 use super::text::{Next, Text};
 use super::values::{Found, row};
 use crate::error::{Error, Result};
+use crate::remote::refused;
 
 /// One connection's statements.
 pub struct Script {
@@ -146,7 +147,8 @@ impl Script {
                 Found::TooShort if text.is_whole() => return Err(text.error("the rows have no end")),
                 Found::TooShort => text.fill()?,
                 Found::Other => {
-                    let columns: Vec<_> = load.columns.iter().map(|name| super::load::quoted(name)).collect();
+                    let columns: Vec<_> =
+                        load.columns.iter().map(|name| crate::remote::quoted(name)).collect();
                     let mut rest =
                         format!("INSERT INTO {} ({}) VALUES ", load.name.quoted(), columns.join(", "))
                             .into_bytes();

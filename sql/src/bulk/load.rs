@@ -285,7 +285,8 @@ impl Load {
 
 fn is_possible(table: &TableInfo, ctx: &StatementContext) -> bool {
     let txn = &ctx.txn;
-    !txn.is_explicit()
+    ctx.client.has(rutile_client::Feature::Files)
+        && !txn.is_explicit()
         && !txn.is_pessimistic()
         && !txn.is_serializable()
         && table.kind == TableKind::Base

@@ -80,6 +80,36 @@ pub struct Job {
     pub work: Option<Arc<Work>>,
 }
 
+/// How far a job is, for people.
+pub struct Advance {
+    /// Rows.
+    pub done: u64,
+    pub percent: Option<u64>,
+    /// Rows per second.
+    pub rate: Option<f64>,
+    /// Seconds.
+    pub left: Option<u64>,
+}
+
+impl Job {
+    /// By what was noted last.
+    pub fn advance(&self, progress: Option<&JobProgress>) -> Advance {
+        // What is known of another stage's rows tells nothing of this one.
+        let stage = self.work.as_ref().map(|work| work.stage);
+        let progress = progress.filter(|progress| Some(progress.stage) == stage);
+        let (done, estimated) =
+            progress.map_or((self.rows_done, 0), |now| (now.rows_done, now.rows_estimated));
+        let percent = match (self.state, estimated) {
+            (JobState::Done, _) => Some(100),
+            (_, 0) => None,
+            _ => Some(done * 100 / estimated.max(done)),
+        };
+        let rate = progress.map(|now| now.rows_per_s).filter(|rate| *rate >= 1.0);
+        let left = rate.map(|rate| (estimated.saturating_sub(done) as f64 / rate).ceil() as u64);
+        Advance { done, percent, rate, left }
+    }
+}
+
 /// An error as others are told it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobError {

@@ -19,13 +19,14 @@
 //! m/g table_id             a dropped table whose data is to be removed: DroppedTable as JSON
 //! ```
 //!
-//! Accounts are at `m_account/` user NUL host, as JSON. Other rooms keep their own keys beside these: `mauto` for AUTO_INCREMENT.
+//! Accounts are at `m_account/` user NUL host, as JSON. Other rooms keep their own keys beside these: `mauto` for AUTO_INCREMENT,
+//! `mtask`, `mbackup` and `mrestore` for what is under way, `mconsole` for the console.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rutile_client::{KeyRange, ReadView, ScanOptions, Snapshot, Transaction};
+use rutile_client::{Client, KeyRange, ReadView, ScanOptions, Snapshot, Transaction, TxnOptions};
 use rutile_proto::codec;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -33,9 +34,11 @@ use serde::{Deserialize, Serialize};
 use super::binding::Bindings;
 use super::difference::{Touched, VERSIONS_MAX};
 use super::job::{Job, JobId, JobProgress, Shares, Wish};
-use super::model::{DatabaseId, DatabaseInfo, TableId, TableInfo};
+use super::model::{Change, DatabaseId, DatabaseInfo, TableId, TableInfo};
 use crate::privilege::{Account, AccountName, AccountSet};
 use crate::{Error, Result};
+
+const UPDATE_TRIES_MAX: u32 = 10;
 
 const VERSION_KEY: &[u8] = b"m/v";
 const LAST_ID_KEY: &[u8] = b"m/n";
@@ -51,7 +54,22 @@ const WISH_PREFIX: &[u8] = b"m/k";
 const LIMIT_PREFIX: &[u8] = b"m/l";
 const SHARES_PREFIX: &[u8] = b"m/h";
 const ACCOUNTS_VERSION_KEY: &[u8] = b"m/a";
-const ACCOUNT_PREFIX: &[u8] = b"m_account/";
+/// Of all accounts.
+pub const ACCOUNT_PREFIX: &[u8] = b"m_account/";
+
+/// What the keys of the records begin with that a backup takes along; databases come before tables.
+pub const BACKED_UP: [&[u8]; 4] = [BINDINGS_KEY, DATABASE_PREFIX, TABLE_PREFIX, ACCOUNT_PREFIX];
+
+/// The change that has made one of these records; `None` for other keys.
+pub fn change_of(key: &[u8], value: &[u8]) -> Result<Option<Change>> {
+    Ok(Some(match key.strip_prefix(TABLE_PREFIX).and_then(|mut ids| codec::decode_i64(&mut ids).ok()) {
+        Some(database) => Change::PutTable(DatabaseId(database), decode(key, value)?),
+        None if key.starts_with(DATABASE_PREFIX) => Change::PutDatabase(decode(key, value)?),
+        None if key.starts_with(ACCOUNT_PREFIX) => Change::PutAccount(Arc::new(Account::decode(value)?)),
+        None if key == BINDINGS_KEY => Change::PutBindings(decode(key, value)?),
+        None => return Ok(None),
+    }))
+}
 
 /// An SQL server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -115,12 +133,14 @@ fn id_key(prefix: &[u8], ids: &[i64]) -> Vec<u8> {
     key
 }
 
-fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>> {
+/// The stored form of a record.
+pub fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>> {
     serde_json::to_vec(value)
         .map_err(|error| Error::internal(format!("a catalog record cannot be written: {error}")))
 }
 
-fn decode<T: DeserializeOwned>(key: &[u8], value: &[u8]) -> Result<T> {
+/// A record from its stored form.
+pub fn decode<T: DeserializeOwned>(key: &[u8], value: &[u8]) -> Result<T> {
     serde_json::from_slice(value).map_err(|error| {
         Error::internal(format!("the catalog record at {} is damaged: {error}", hex::encode(key)))
     })
@@ -130,6 +150,36 @@ fn number(key: &[u8], value: Option<Bytes>) -> Result<i64> {
     match value {
         None => Ok(0),
         Some(text) => decode(key, &text),
+    }
+}
+
+/// All records whose keys begin so, as they are now.
+pub async fn all<T: DeserializeOwned>(client: &Client, prefix: &[u8]) -> Result<Vec<T>> {
+    let pairs = client
+        .snapshot(client.timestamp().await?)
+        .scan(KeyRange::prefix(prefix), ScanOptions::default())
+        .collect()
+        .await?;
+    pairs.iter().map(|pair| decode(&pair.key, &pair.value)).collect()
+}
+
+/// Changes one record that is no part of the schema; `None` is its absence. `change` may run several times.
+pub async fn update<T: Serialize + DeserializeOwned>(
+    client: &Client,
+    key: &[u8],
+    mut change: impl FnMut(Option<T>) -> Option<T>,
+) -> Result<()> {
+    let mut tries = 0;
+    loop {
+        let txn = client.begin(TxnOptions { even_on_full_disk: true, ..TxnOptions::default() }).await?;
+        match change(txn.get(key).await?.map(|value| decode(key, &value)).transpose()?) {
+            Some(record) => txn.put(key.to_vec(), encode(&record)?)?,
+            None => txn.delete(key.to_vec())?,
+        }
+        match txn.commit().await {
+            Err(error) if error.is_retryable_transaction() && tries < UPDATE_TRIES_MAX => tries += 1,
+            done => return Ok(done.map(drop)?),
+        }
     }
 }
 

@@ -18,6 +18,7 @@ pub mod show_create;
 pub mod show_partitions;
 pub mod system_tables;
 mod tally;
+pub mod task;
 pub mod temporary;
 pub mod types;
 pub mod usage;

@@ -40,6 +40,7 @@ mod temporary;
 mod tests;
 mod view;
 pub use crate::catalog::types;
+pub use alter_columns::public_part;
 pub use view::refresh as refresh_views;
 
 use std::sync::Arc;

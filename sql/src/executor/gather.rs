@@ -38,7 +38,7 @@ const RANGES_HERE_MAX: usize = 4;
 
 /// Whether the chain runs here in this execution, as far as that is known before it reads.
 pub(super) fn runs_here(gather: &Gather, ctx: &ExecContext) -> Result<bool> {
-    if !ctx.statement.settings.coprocessor {
+    if !ctx.statement.computes_in_stores() {
         return Ok(true);
     }
     if first_rows(&gather.input, usize::MAX, ctx)? <= FIRST_ROWS_HERE_MAX {
@@ -100,7 +100,7 @@ fn first_rows(plan: &PhysicalPlan, wanted: usize, ctx: &ExecContext) -> Result<u
 
 /// Whether ranges of which each holds few rows are better read by the stores, all in one request.
 pub(super) fn is_worth_asking(ranges: &VecDeque<KeyRange>, ctx: &ExecContext) -> bool {
-    ctx.statement.settings.coprocessor && ranges.len() > RANGES_HERE_MAX
+    ctx.statement.computes_in_stores() && ranges.len() > RANGES_HERE_MAX
 }
 
 pub(super) fn open(gather: &Gather, plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {

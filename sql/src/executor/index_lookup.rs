@@ -62,7 +62,7 @@ pub(super) fn open(reader: &IndexLookup, plan: &PhysicalPlan, ctx: &ExecContext)
     let in_stores = sources.iter().all(|source| matches!(source.entries, Entries::Asked(_)))
         || (in_any_order && reader.is_summed_up);
     let in_stores =
-        in_stores && ctx.statement.settings.coprocessor && reader.filter.iter().all(can_run_in_store);
+        in_stores && ctx.statement.computes_in_stores() && reader.filter.iter().all(can_run_in_store);
     let state = Reading {
         reader: reader.clone(),
         decoder,

@@ -2,6 +2,7 @@
 //!
 //! The session tells at each statement's end what it did ([`Execution`]); who asks are the tables of `performance_schema` and `mysql`.
 
+pub mod audit;
 pub mod secrets;
 pub mod slow_log;
 pub mod statements;

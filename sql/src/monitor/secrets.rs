@@ -16,7 +16,7 @@ fn mentions(text: &[u8], word: &[u8]) -> bool {
 /// The text with `'<secret>'` in place of every password: what stands behind IDENTIFIED, and behind PASSWORD in a statement about
 /// accounts or servers. It need not be a statement that can be parsed. A string that is such a statement itself is a secret as a whole.
 pub fn masked(text: &[u8]) -> Cow<'_, [u8]> {
-    if !mentions(text, b"identified") && !mentions(text, b"password") {
+    if !mentions(text, b"identified") && !mentions(text, b"password") && !mentions(text, b"://") {
         return Cow::Borrowed(text);
     }
     let mut lexer = Lexer::new(text, false, true);
@@ -48,6 +48,14 @@ pub fn masked(text: &[u8]) -> Cow<'_, [u8]> {
                 out.extend_from_slice(&text[copied..token.start]);
                 out.extend_from_slice(SECRET);
                 copied = token.end;
+            }
+            // The credentials of a bucket.
+            Tok::Str | Tok::Error if about_rows == Some(false) && mentions(word, b"://") => {
+                if let Some(at) = memchr::memchr(b'?', word) {
+                    out.extend_from_slice(&text[copied..=token.start + at]);
+                    out.extend_from_slice(&SECRET[1..]);
+                    copied = token.end;
+                }
             }
             Tok::Eq => announced |= names_user,
             Tok::Comma => announced = false,

@@ -18,6 +18,11 @@ const SUMMARIES_MAX: usize = 3000;
 const SAMPLE_BYTES_MAX: usize = 1024;
 /// An example that is older gives way to the next execution, however fast that was.
 const SAMPLE_AGE_MAX: Duration = Duration::from_secs(60);
+const PLANS_MAX: usize = 3;
+/// The plans of the first executions are looked at,
+const PLANNED_FIRST: u64 = 16;
+/// and then one whenever executions have taken so long: it costs a thousandth.
+const PLANNED_EVERY: Duration = Duration::from_millis(20);
 /// MySQL's: from 10 µs on, fifty to a power of ten.
 pub const BUCKETS: usize = 450;
 const BUCKETS_PER_DECADE: f64 = 50.0;
@@ -67,7 +72,20 @@ pub struct Totals {
     pub first_seen: Instant,
     pub last_seen: Instant,
     pub sample: Option<Sample>,
+    /// The last few plans, by some of the executions.
+    pub plans: Vec<PlanSample>,
+    /// Of the executions since the last of those.
+    unplanned: Duration,
     buckets: Box<[u32]>,
+}
+
+/// A plan, and the executions that were seen with it.
+#[derive(Clone, serde::Serialize, serde::Deserialize)]
+pub struct PlanSample {
+    pub outline: Arc<str>,
+    pub count: u64,
+    pub time: Duration,
+    pub seen_ms: u64,
 }
 
 /// An execution as an example.
@@ -95,6 +113,8 @@ impl Default for Totals {
             first_seen: now,
             last_seen: now,
             sample: None,
+            plans: Vec::new(),
+            unplanned: Duration::ZERO,
             buckets: Box::default(),
         }
     }
@@ -119,8 +139,8 @@ impl Totals {
 }
 
 impl Summary {
-    /// Adds an execution that ended now. `text`: as it was written.
-    pub fn add(&self, execution: &Execution, now: Instant, text: &[u8]) {
+    /// Adds an execution that ended now. `text`: as it was written. Answers whether its plan is wanted.
+    pub fn add(&self, execution: &Execution, now: Instant, text: &[u8]) -> bool {
         let time = execution.elapsed.as_nanos() as u64 * 1000;
         let bucket = BUCKET_ENDS.partition_point(|end| *end < time).min(BUCKETS - 1);
         let mut totals = self.totals.lock();
@@ -130,7 +150,7 @@ impl Summary {
             totals.buckets = vec![0; BUCKETS].into();
         }
         totals.count += 1;
-        totals.time += time;
+        totals.time = totals.time.wrapping_add(time);
         totals.time_min = totals.time_min.min(time);
         totals.errors += u64::from(execution.error != 0);
         totals.warnings += execution.warnings;
@@ -149,6 +169,21 @@ impl Summary {
             let text = text[..text.len().min(SAMPLE_BYTES_MAX)].into();
             totals.sample = Some(Sample { text, seen: now, time });
         }
+        // Not by its own time, unless that is long: or the slow ones would speak for all.
+        let is_wanted =
+            totals.count <= PLANNED_FIRST || totals.unplanned.max(execution.elapsed) >= PLANNED_EVERY;
+        totals.unplanned = if is_wanted { Duration::ZERO } else { totals.unplanned + execution.elapsed };
+        is_wanted
+    }
+
+    /// An execution had this plan.
+    pub fn add_plan(&self, outline: String, time: Duration) {
+        let outline = &outline[..outline.floor_char_boundary(2 * SAMPLE_BYTES_MAX)];
+        let plans = &mut self.totals.lock().plans;
+        let known = plans.extract_if(.., |plan| *plan.outline == *outline).next();
+        let (count, time) = known.map_or((1, time), |known| (known.count + 1, known.time + time));
+        plans.truncate(PLANS_MAX - 1);
+        plans.insert(0, PlanSample { outline: outline.into(), count, time, seen_ms: rutile_net::now_ms() });
     }
 
     /// As of now; `None` if there was no execution.

@@ -24,6 +24,13 @@ impl Parser<'_> {
             let filter = self.show_filter()?;
             return Ok(Statement::Show(Show { what: ShowWhat::DdlJobs { limit }, filter }));
         }
+        if self.eat_kws(&["NOTE", "IMPORT"]) {
+            let (id, subject, done) = (self.unsigned()?, self.string()?, self.unsigned()?);
+            self.expect_kw("OF")?;
+            let total = self.unsigned()?;
+            let end = if self.is(Tok::Str) { Some(self.string()?) } else { None };
+            return Ok(Statement::Admin(Admin::Import { id, subject, done, total, end }));
+        }
         if self.eat_kw("CHECK") {
             if self.eat_kw("INDEX") {
                 let tables = vec![self.object_name()?];

@@ -7,6 +7,7 @@ mod account;
 mod admin;
 mod alter;
 pub mod ast;
+mod backup;
 mod binding;
 mod create;
 mod cursor;

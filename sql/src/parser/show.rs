@@ -9,7 +9,10 @@ use super::lexer::Tok;
 impl Parser<'_> {
     pub fn show(&mut self) -> Result<Statement> {
         self.expect_kw("SHOW")?;
-        let what = self.show_what()?;
+        let what = match self.eat_any(&["BACKUPS", "RESTORES", "IMPORTS"]) {
+            Some(kinds) => ShowWhat::Tasks { kind: kinds.trim_end_matches('S') },
+            None => self.show_what()?,
+        };
         let filter = self.show_filter()?;
         Ok(Statement::Show(Show { what, filter }))
     }

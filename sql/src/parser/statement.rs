@@ -92,6 +92,7 @@ impl Parser<'_> {
                 })?))
             }
             "ADMIN" => self.admin(),
+            "BACKUP" | "RESTORE" => self.backup(word == "RESTORE"),
             "RECOVER" | "FLASHBACK" => self.recover_table(word == "FLASHBACK"),
             "KILL" => {
                 self.bump();

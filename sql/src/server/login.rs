@@ -11,6 +11,7 @@ use super::auth::{NONCE_BYTES, native_verify, random_nonce};
 use super::handshake::{HandshakeResponse, SERVER_CAPABILITIES, greeting};
 use super::packet::{PacketError, PacketIo};
 use super::response::write_error;
+use crate::monitor::audit::Event;
 use crate::privilege::password::verify;
 use crate::privilege::{Account, AccountName, AuthPlugin, Tls};
 use crate::session::Login;
@@ -89,7 +90,7 @@ async fn log_in_untimed(
     let mut response = HandshakeResponse::decode(&io.read().await?)?;
     if response.wants_tls {
         let Some(acceptor) = &shared.tls else { return Err(Error::BadHandshake.into()) };
-        io.upgrade_to_tls(acceptor).await?;
+        io.upgrade_to_tls(&super::tls::current(acceptor, &shared.instance.config.tls)).await?;
         response = HandshakeResponse::decode(&io.read().await?)?;
         if response.wants_tls {
             return Err(Error::BadHandshake.into());
@@ -140,8 +141,26 @@ pub async fn change_user(
     Ok(logged_in(io, response, admitted, capabilities, host))
 }
 
-/// Finds the account and has the client prove its password; `nonce` is the challenge that `response.auth` answers.
+/// [`challenge`], and the audit log hears how it ends.
 async fn authenticate(
+    shared: &Shared,
+    io: &mut PacketIo,
+    response: &HandshakeResponse,
+    host: &str,
+    nonce: Option<[u8; NONCE_BYTES]>,
+) -> Result<Admitted, LoginError> {
+    let admitted = challenge(shared, io, response, host, nonce).await;
+    let error = match &admitted {
+        Ok(_) => 0,
+        Err(LoginError::Refused(error)) => error.code(),
+        Err(LoginError::Gone) => Error::BadHandshake.code(),
+    };
+    shared.instance.audit.add(Event { event: "login", user: &response.user, host, error, statement: None });
+    admitted
+}
+
+/// Finds the account and has the client prove its password; `nonce` is the challenge that `response.auth` answers.
+async fn challenge(
     shared: &Shared,
     io: &mut PacketIo,
     response: &HandshakeResponse,

@@ -15,7 +15,7 @@ mod point_read;
 mod response;
 mod resultset;
 mod run;
-mod status;
+pub mod status;
 mod tls;
 
 use std::collections::HashMap;
@@ -25,6 +25,7 @@ use std::time::Duration;
 
 use rutile_client::Client;
 use rutile_expr::Memory;
+use rutile_proto::release::Release;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio_rustls::TlsAcceptor;
@@ -56,8 +57,8 @@ pub(crate) struct Shared {
 pub struct Server {
     shared: Arc<Shared>,
     local_addr: SocketAddr,
-    status_addr: SocketAddr,
-    accepting: Vec<JoinHandle<()>>,
+
+    tasks: Vec<JoinHandle<()>>,
     connections: TaskTracker,
     collector: JoinHandle<()>,
     statistics: JoinHandle<()>,
@@ -68,33 +69,27 @@ pub struct Server {
 }
 
 impl Server {
-    /// Binds both ports, loads the catalog, and serves.
-    pub async fn start(config: Config, client: Client) -> Result<Server, StartError> {
-        config.validate().map_err(StartError)?;
-        let bind = |addr: SocketAddr, key: &'static str| async move {
-            let listener = TcpListener::bind(addr).await;
-            listener.map_err(|e| {
-                StartError(format!("{key}: cannot listen on {addr}: {e}; choose another address"))
-            })
-        };
-        let listener = bind(config.addr, "sql addr").await?;
-        let status_listener = bind(config.status_addr, "sql status_addr").await?;
-        Server::start_on(config, client, listener, status_listener).await
-    }
-
-    /// As [`Server::start`], on listeners bound before.
-    pub async fn start_on(
+    /// Loads the catalog, and serves.
+    pub async fn start(
         mut config: Config,
         client: Client,
         listener: TcpListener,
-        status_listener: TcpListener,
     ) -> Result<Server, StartError> {
         let io = |e: std::io::Error| StartError(format!("sql listener: {e}"));
         let local_addr = listener.local_addr().map_err(io)?;
-        let status_addr = status_listener.local_addr().map_err(io)?;
+
         config.addr = local_addr;
         let tls = tls::acceptor(&config.tls).map_err(StartError)?;
         let given_password = config.root_password().map_err(StartError)?;
+        let release = client
+            .learn_release()
+            .await
+            .map_err(|e| StartError(format!("cannot ask for the stores: {e}")))?;
+        if release == Release::FOREIGN {
+            tracing::info!(
+                "the stores are of another make: this server computes everything itself, and writes by transactions only"
+            );
+        }
         let catalog = Catalog::start(client.clone()).await;
         let catalog = catalog.map_err(|e| StartError(format!("cannot read the catalog: {e}")))?;
         let instance = Instance::new(config, client, catalog);
@@ -106,9 +101,10 @@ impl Server {
             root_password.map_err(|e| StartError(format!("cannot give root a password: {e}")))?;
         let shared = Arc::new(Shared { instance, tls, auth: Arc::default() });
         let connections = TaskTracker::new();
-        let accepting = vec![
+        let tasks = vec![
             tokio::spawn(accept(Arc::clone(&shared), listener, connections.clone())),
-            tokio::spawn(status::serve(Arc::clone(&shared.instance), status_listener)),
+            tokio::spawn(follow_release(shared.instance.client.clone())),
+            tokio::spawn(crate::backup::log::keep(Arc::clone(&shared.instance.catalog))),
         ];
         let instance = &shared.instance;
         let life_time = Duration::from_secs(instance.config.gc_life_time_seconds);
@@ -130,27 +126,12 @@ impl Server {
         tokio::spawn(keeper::keep(jobs, ended.clone()));
         let settings = Arc::clone(instance);
         let statistics = tokio::spawn(worker.run(move || settings.auto_analyze(), ended.clone()));
-        Ok(Server {
-            shared,
-            local_addr,
-            status_addr,
-            accepting,
-            connections,
-            collector,
-            statistics,
-            ended,
-            root_password,
-        })
+        Ok(Server { shared, local_addr, tasks, connections, collector, statistics, ended, root_password })
     }
 
     /// Where MySQL clients connect.
     pub fn local_addr(&self) -> SocketAddr {
         self.local_addr
-    }
-
-    /// Where `/status` and `/metrics` are served.
-    pub fn status_addr(&self) -> SocketAddr {
-        self.status_addr
     }
 
     /// Root's password, if it was made up when the server started: to be told once.
@@ -167,7 +148,7 @@ impl Server {
     pub async fn shutdown(self) {
         let instance = &self.shared.instance;
         instance.shutdown.cancel();
-        self.accepting.iter().for_each(JoinHandle::abort);
+        self.tasks.iter().for_each(JoinHandle::abort);
         self.connections.close();
         let patience = Duration::from_secs(instance.config.graceful_shutdown_seconds);
         if tokio::time::timeout(patience, self.connections.wait()).await.is_err() {
@@ -182,6 +163,16 @@ impl Server {
         self.ended.cancel();
         let _ = self.statistics.await;
         instance.catalog.stop().await;
+    }
+}
+
+/// What is new is used once the last member has been upgraded.
+async fn follow_release(client: Client) {
+    loop {
+        tokio::time::sleep(Duration::from_secs(10)).await;
+        if let Err(error) = client.learn_release().await {
+            tracing::debug!(%error, "the cluster's release is taken for unchanged");
+        }
     }
 }
 

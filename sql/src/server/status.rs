@@ -2,24 +2,59 @@
 
 use std::fmt::Write as _;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use axum::extract::State;
 use axum::http::header;
 use axum::response::IntoResponse;
 use axum::routing::get;
 use axum::{Json, Router};
-use tokio::net::TcpListener;
 
+use crate::backup::log::Log;
 use crate::catalog::Ended;
+use crate::monitor::statements::{BUCKET_ENDS, BUCKETS};
 use crate::session::instance::{Instance, VERSION};
 
-/// Serves until the task is aborted.
-pub async fn serve(instance: Arc<Instance>, listener: TcpListener) {
-    let router =
-        Router::new().route("/status", get(status)).route("/metrics", get(metrics)).with_state(instance);
-    if let Err(error) = axum::serve(listener, router).await {
-        tracing::warn!(%error, "status port");
+/// Of the buckets of statements' times, so many make one of `/metrics`.
+const BUCKETS_JOINED: usize = 10;
+/// Up to 100 s.
+const BUCKETS_SHOWN: usize = 351;
+const PICOS: f64 = 1e12;
+
+/// Both paths.
+pub fn router(instance: Arc<Instance>) -> Router {
+    Router::new().route("/status", get(status)).route("/metrics", get(metrics)).with_state(instance)
+}
+
+fn statement_metrics(instance: &Instance, text: &mut String) {
+    let (mut buckets, mut seconds) = ([0; BUCKETS], 0.0);
+    for (_, totals) in instance.statements.list() {
+        buckets.iter_mut().zip(totals.buckets()).for_each(|(all, count)| *all += count);
+        seconds += totals.time as f64 / PICOS;
     }
+    let (name, mut count) = ("rutile_sql_statement_duration_seconds", 0);
+    let _ = writeln!(text, "# TYPE {name} histogram");
+    for (at, more) in buckets.iter().enumerate() {
+        count += more;
+        if at < BUCKETS_SHOWN && at % BUCKETS_JOINED == 0 {
+            let _ = writeln!(text, "{name}_bucket{{le=\"{:.6}\"}} {count}", BUCKET_ENDS[at] as f64 / PICOS);
+        }
+    }
+    let _ =
+        writeln!(text, "{name}_bucket{{le=\"+Inf\"}} {count}\n{name}_sum {seconds}\n{name}_count {count}");
+    let (name, errors) = ("rutile_sql_errors_total", instance.counters.errors.load(Ordering::Relaxed));
+    let _ = writeln!(text, "# TYPE {name} counter\n{name} {errors}");
+}
+
+/// Left out while the cluster does not answer: the rest is wanted most then.
+async fn backup_metrics(instance: &Instance, text: &mut String) {
+    let Ok(Ok(logs)) = tokio::time::timeout(Duration::from_secs(1), Log::list(&instance.client)).await else {
+        return;
+    };
+    let lag_ms = logs.iter().map(|log| rutile_net::now_ms().saturating_sub(log.until().physical_ms())).max();
+    let name = "rutile_sql_backup_lag_seconds";
+    let _ = writeln!(text, "# TYPE {name} gauge\n{name} {}", lag_ms.unwrap_or(0) / 1000);
 }
 
 async fn status(State(instance): State<Arc<Instance>>) -> impl IntoResponse {
@@ -33,7 +68,9 @@ async fn status(State(instance): State<Arc<Instance>>) -> impl IntoResponse {
 }
 
 async fn metrics(State(instance): State<Arc<Instance>>) -> impl IntoResponse {
-    let mut text = String::new();
+    let mut text = rutile_net::Vitals::metrics();
+    statement_metrics(&instance, &mut text);
+    backup_metrics(&instance, &mut text).await;
     for (name, value) in instance.status() {
         let name = format!("rutile_sql_{}", name.to_lowercase());
         let _ = writeln!(text, "# TYPE {name} gauge\n{name} {value}");

@@ -28,6 +28,13 @@ pub fn acceptor(config: &TlsConfig) -> Result<Option<TlsAcceptor>, String> {
     Ok(Some(TlsAcceptor::from(Arc::new(server))))
 }
 
+/// For a new connection: the node's certificate as it is now, unless the MySQL port has one of its own.
+pub fn current(at_start: &TlsAcceptor, config: &TlsConfig) -> TlsAcceptor {
+    rutile_net::tls::identity()
+        .filter(|_| config.cert.is_none())
+        .map_or_else(|| at_start.clone(), |node| node.server.clone().into())
+}
+
 fn read_chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
     let file = File::open(path).map_err(|e| format!("tls: cannot read {}: {e}", path.display()))?;
     let chain: Result<Vec<_>, _> = rustls_pemfile::certs(&mut BufReader::new(file)).collect();

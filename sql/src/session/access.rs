@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::Session;
 use crate::catalog::model::InfoSchema;
+use crate::parser::ast::BackupVerb;
 use crate::parser::ast::{
     Admin, AlterAction, AlterTable, CreateTable, FlushWhat, LoadConflict, LoadData, LoadTarget,
     MaintenanceVerb, ObjectName, PartitionAction, ShowWhat, Statement, TableConstraint, ViewAction,
@@ -192,6 +193,14 @@ impl Asked<'_> {
                 })
             }),
             Statement::Admin(Admin::Check { tables, .. }) => self.tables(P::SELECT, tables),
+            Statement::Admin(Admin::Import { .. }) => self.access.check_server("PROCESS"),
+            // It reads or makes whatever it names, and reaches the server's files and buckets.
+            Statement::Backup(backup) => match backup.verb {
+                BackupVerb::Restore { .. } => ["SUPER", "CREATE", "FILE"],
+                _ => ["SUPER or BACKUP_ADMIN", "SELECT", "FILE"],
+            }
+            .into_iter()
+            .try_for_each(|needed| self.access.check_server(needed)),
             Statement::Admin(Admin::Jobs { .. }) => self.access.check_server("SUPER"),
             Statement::Shutdown => self.access.check_server("SHUTDOWN"),
             Statement::Describe { table, .. } => self.shown_table(table),
@@ -273,6 +282,7 @@ impl Asked<'_> {
 
     fn show(&self, what: &ShowWhat) -> Result<()> {
         match what {
+            ShowWhat::Tasks { .. } => self.access.check_server("PROCESS or BACKUP_ADMIN"),
             ShowWhat::DdlJobs { .. } => self.access.check_server("SUPER"),
             ShowWhat::Columns { table, .. } | ShowWhat::Index { table, .. } => self.shown_table(table),
             ShowWhat::CreateTable(table) | ShowWhat::CreateView(table) => {

@@ -1,4 +1,4 @@
-//! ADMIN CANCEL, PAUSE, RESUME and ALTER DDL JOBS; ADMIN CHECK TABLE and INDEX.
+//! ADMIN CANCEL, PAUSE, RESUME and ALTER DDL JOBS; ADMIN CHECK TABLE and INDEX; BACKUP and RESTORE.
 
 use std::sync::Arc;
 
@@ -8,11 +8,14 @@ use super::maintenance::check_indexes;
 use super::{QueryResult, Session};
 use crate::catalog::model::TableKind;
 use crate::catalog::system_tables::{batch, s, u};
+use crate::catalog::task::Task;
 use crate::context::{Output, Rows, StatementContext};
 use crate::ddl::job::control;
-use crate::parser::ast::{Admin, ObjectName};
+use crate::parser::ast::{Admin, Backup, BackupVerb, ObjectName};
 use crate::plan::schema::{OutputColumn, Schema};
-use crate::{Error, Result};
+use crate::{Error, Result, backup, show};
+
+const NOTE_CHARS_MAX: usize = 500;
 
 impl Session {
     /// Runs one of these statements.
@@ -37,6 +40,14 @@ impl Session {
                 let schema = Schema::new(columns.iter().enumerate().map(column).collect());
                 Ok(self.answer(Output::Rows { schema, rows }, Arc::clone(ctx)))
             }
+            Admin::Import { id, subject, done, total, end } => {
+                let short = |text: &String| text.chars().take(NOTE_CHARS_MAX).collect::<String>();
+                let (kind, subject, end) = ("import".to_owned(), short(subject), end.as_ref().map(short));
+                Task { id: *id, kind, subject, done: *done, total: *total, end, ..Task::default() }
+                    .note(&self.client)
+                    .await?;
+                Ok(QueryResult::Ok(self.ok()))
+            }
             Admin::Check { tables, index } => {
                 for name in tables {
                     self.check_sound(name, index.as_deref(), ctx).await?;
@@ -44,6 +55,27 @@ impl Session {
                 Ok(QueryResult::Ok(self.ok()))
             }
         }
+    }
+
+    /// BACKUP, RESTORE.
+    pub(super) async fn backup(
+        &mut self,
+        statement: &Backup,
+        ctx: &Arc<StatementContext>,
+    ) -> Result<QueryResult> {
+        let begun = std::time::Instant::now();
+        let done = match &statement.verb {
+            BackupVerb::Take(kind) => backup::back_up(statement, *kind, ctx).await?,
+            BackupVerb::Restore { renamed, as_of } => {
+                let as_of = as_of.as_ref().map(|time| self.timestamp_of(time, ctx)).transpose()?;
+                backup::restore(statement, renamed.as_ref(), as_of, ctx, &self.instance.catalog).await?
+            }
+            BackupVerb::Stop => {
+                ctx.effects.add_affected(backup::log::stop(&self.client, &statement.url).await?.into());
+                return Ok(self.answer(Output::Done, Arc::clone(ctx)));
+            }
+        };
+        Ok(self.answer(show::tasks::done(&done, begun.elapsed())?, Arc::clone(ctx)))
     }
 
     /// Fails if an index says something else than the rows.

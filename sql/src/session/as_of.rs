@@ -14,23 +14,28 @@ fn refused(why: impl std::fmt::Display) -> Error {
 }
 
 impl Session {
-    /// What `AS OF TIMESTAMP` names: a date and time in the session's time zone. Refused when it lies in the future, or so far back
-    /// that versions of then may be gone.
-    pub(super) async fn past_timestamp(&self, expr: &Expr, ctx: &StatementContext) -> Result<Timestamp> {
+    /// Of a date and time in the session's time zone.
+    pub(super) fn timestamp_of(&self, expr: &Expr, ctx: &StatementContext) -> Result<Timestamp> {
         // The function knows time zones and what text is a time.
         let seconds = Function::call("UNIX_TIMESTAMP", vec![expr.clone()]);
         let (datum, _) = self.constant(&seconds, ctx)?;
         let millis = match &datum {
             Datum::Int(seconds) => u64::try_from(*seconds).unwrap_or(0) * 1000,
             Datum::UInt(seconds) => seconds * 1000,
-            Datum::Decimal(seconds) => (seconds.to_f64() * 1000.0) as u64,
+            Datum::Decimal(seconds) => (seconds.to_f64() * 1e6).round() as u64 / 1000,
             Datum::Double(seconds) => (seconds * 1000.0) as u64,
             _ => 0,
         };
         if millis == 0 {
             return Err(refused("not a date and time"));
         }
-        let ts = Timestamp::compose(millis, 0);
+        Ok(Timestamp::compose(millis, 0))
+    }
+
+    /// What `AS OF TIMESTAMP` names: a date and time in the session's time zone. Refused when it lies in the future, or so far back
+    /// that versions of then may be gone.
+    pub(super) async fn past_timestamp(&self, expr: &Expr, ctx: &StatementContext) -> Result<Timestamp> {
+        let ts = self.timestamp_of(expr, ctx)?;
         let client = &self.client;
         if ts > client.timestamp().await? {
             return Err(refused("cannot set read timestamp to a future time"));

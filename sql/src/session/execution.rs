@@ -225,7 +225,7 @@ impl Session {
             self.trace_plan(request, &plan);
         }
         self.state.plan_from_binding.store(plan.bound, Ordering::Relaxed);
-        self.connection.set_plan(Arc::clone(&plan));
+        self.connection.set_plan(Arc::clone(&plan), &ctx.txn);
         let output = match may_block(statement, &request.text) {
             true => run_blocking(Arc::clone(&plan), Arc::clone(ctx)).await?,
             false => tokio::select! {

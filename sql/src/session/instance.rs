@@ -2,15 +2,16 @@
 //! register of connections for SHOW PROCESSLIST and KILL.
 
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use dashmap::DashMap;
 use parking_lot::{Mutex, RwLock};
-use rutile_client::Client;
+use rutile_client::{Client, Transaction};
 use rutile_expr::{Budget, Stage};
+use tokio::sync::OnceCell;
 use tokio_util::sync::CancellationToken;
 
 use super::account_use::AccountUse;
@@ -20,7 +21,9 @@ use super::variables::{Value, Values};
 use crate::catalog::Catalog;
 use crate::catalog::job::JobState;
 use crate::config::Config;
-use crate::context::Process;
+use crate::context::{Process, StatementTxn};
+use crate::monitor::audit::AuditLog;
+use crate::monitor::secrets;
 use crate::monitor::slow_log::SlowLog;
 use crate::monitor::statements::Statements;
 use crate::plan::Plan;
@@ -55,6 +58,8 @@ pub struct Instance {
     pub proofs: Proofs,
     /// The slow-query log.
     pub slow_log: Arc<SlowLog>,
+    /// Who has logged in, and who was allowed what.
+    pub audit: AuditLog,
     /// What all statements may take together.
     pub memory: Arc<Budget>,
     globals: RwLock<Arc<Values>>,
@@ -128,6 +133,7 @@ struct Now {
     /// Of the running statement, once it has one.
     plan: Option<Arc<Plan>>,
     cancel: CancellationToken,
+    transaction: Weak<OnceCell<Transaction>>,
 }
 
 impl Connection {
@@ -145,8 +151,9 @@ impl Connection {
     }
 
     /// The running statement has got its plan.
-    pub fn set_plan(&self, plan: Arc<Plan>) {
-        self.now.lock().plan = Some(plan);
+    pub fn set_plan(&self, plan: Arc<Plan>, txn: &StatementTxn) {
+        let mut now = self.now.lock();
+        (now.plan, now.transaction) = (Some(plan), txn.watched());
     }
 
     /// The plan of the running statement, if it has one.
@@ -230,7 +237,11 @@ impl Connection {
                 stage if stage.is_empty() => "executing".into(),
                 stage => stage,
             },
-            info: now.statement.as_ref().map(|text| String::from_utf8_lossy(text).into_owned()),
+            info: now
+                .statement
+                .as_ref()
+                .map(|text| String::from_utf8_lossy(&secrets::masked(text)).into_owned()),
+            transaction: now.transaction.upgrade().and_then(|cell| Some(cell.get()?.start_ts_now()?.0)),
         }
     }
 }
@@ -244,6 +255,7 @@ impl Instance {
             catalog,
             statistics: Arc::default(),
             texts: Arc::default(),
+            audit: AuditLog::new(config.audit_log_file.clone()),
             memory: Budget::new(config.memory_limit_bytes()),
             config,
             account_use: Arc::default(),
@@ -310,6 +322,7 @@ impl Instance {
             command: "Connect",
             since: Instant::now(),
             statement: None,
+            transaction: Weak::new(),
             plan: None,
             cancel: ended.child_token(),
         };

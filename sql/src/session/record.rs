@@ -13,9 +13,11 @@ use super::text_plan::TextPlan;
 use super::variables::{Value, Values, lookup, value_in};
 use super::{Request, Session};
 use crate::monitor::statements::Summary;
-use crate::monitor::{Execution, secrets, slow_log};
+use crate::monitor::{Execution, audit, secrets, slow_log};
 use crate::parser::Digest;
 use crate::parser::ast::Statement;
+use crate::plan::Plan;
+use crate::plan::explain::describe;
 use crate::{Error, Result};
 
 /// What is remembered of a running statement for its end.
@@ -25,6 +27,10 @@ pub(super) struct Running {
     summary: Option<Arc<Summary>>,
     /// What `log_slow_admin_statements` is about.
     administers: bool,
+    /// What the audit log is told.
+    audited: Option<Bytes>,
+    /// Its plan can be described on this stack.
+    is_shallow: bool,
 }
 
 /// Of a statement on the short path.
@@ -50,7 +56,38 @@ impl Session {
                 | Statement::CreateIndex(_)
                 | Statement::DropIndex(_)
         );
-        Running { text: request.text.clone(), summary, administers }
+        Running {
+            text: request.text.clone(),
+            summary,
+            administers,
+            audited: self.audited(statement, &request.text),
+            is_shallow: request.depth.max(self.depth_of_execution(statement)) <= crate::stack::DEEP,
+        }
+    }
+
+    fn audited(&self, statement: &Statement, text: &Bytes) -> Option<Bytes> {
+        use Statement as S;
+        match statement {
+            S::CreateUser(_)
+            | S::AlterUser(_)
+            | S::DropUser { .. }
+            | S::RenameUser(_)
+            | S::CreateRole { .. }
+            | S::DropRole { .. }
+            | S::Grant(_)
+            | S::Revoke(_)
+            | S::GrantRoles { .. }
+            | S::RevokeRoles { .. }
+            | S::SetDefaultRole { .. }
+            | S::SetPassword { .. }
+            | S::Flush { .. }
+            | S::Backup(_) => Some(text.clone()),
+            S::Execute { name, .. } => {
+                let prepared = self.prepared.peek(self.prepared.id_of(name, "EXECUTE").ok()?)?;
+                self.audited(&prepared.statement, &prepared.text)
+            }
+            _ => None,
+        }
     }
 
     /// The digest of a text, which is mostly the running statement's.
@@ -78,10 +115,10 @@ impl Session {
                 elapsed,
                 rows_examined: self.connection.stage.take_examined(),
                 warnings: self.warnings.count(),
-                scans: plan.is_some_and(|plan| plan.reads_whole_table()),
+                scans: plan.as_ref().is_some_and(|plan| plan.reads_whole_table()),
                 ..execution
             };
-            self.record(&running, &execution, now);
+            self.record(running, plan.as_deref(), &execution, now);
             if let Some(trial) = self.trial.take() {
                 self.try_beside(trial, &execution);
             }
@@ -90,15 +127,25 @@ impl Session {
     }
 
     /// Adds a statement up, and logs it if it was slow.
-    fn record(&self, running: &Running, execution: &Execution, now: Instant) {
-        match &running.summary {
-            Some(summary) => summary.add(execution, now, &running.text),
-            None => {
-                let statements = &self.instance.statements;
-                let summary =
-                    statements.summary(&running.text, self.settings().parse, self.database.as_deref());
-                summary.add(execution, now, &running.text);
-            }
+    fn record(&self, running: Running, plan: Option<&Plan>, execution: &Execution, now: Instant) {
+        let summary = running.summary.unwrap_or_else(|| {
+            self.instance.statements.summary(&running.text, self.settings().parse, self.database.as_deref())
+        });
+        if summary.add(execution, now, &running.text)
+            && running.is_shallow
+            && let Some(plan) = plan
+        {
+            summary.add_plan(outline(plan), execution.elapsed);
+        }
+        if let Some(text) = &running.audited {
+            let text = secrets::masked(text);
+            self.instance.audit.add(audit::Event {
+                event: "statement",
+                user: &self.user,
+                host: &self.state.host,
+                error: execution.error,
+                statement: Some(&String::from_utf8_lossy(&text)),
+            });
         }
         self.log_if_slow(execution, &running.text, running.administers);
     }
@@ -144,6 +191,19 @@ impl Session {
         };
         log.add(entry, slow);
     }
+}
+
+/// Operators, tables and indexes: what stays the same when values change.
+fn outline(plan: &Plan) -> String {
+    let mut text = String::new();
+    let mut lines: Vec<_> =
+        describe(plan, &|_| None, &|_| None).into_iter().rev().map(|line| (0, line)).collect();
+    while let Some((depth, line)) = lines.pop() {
+        let place = if line.task == "root" { "" } else { " (in the stores)" };
+        text.extend([&"  ".repeat(depth), format!("{} {}", line.name, line.object).trim_end(), place, "\n"]);
+        lines.extend(line.inputs.into_iter().rev().map(|input| (depth + 1, input)));
+    }
+    text
 }
 
 /// The variables that the slow-query log looks at.

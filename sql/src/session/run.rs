@@ -145,6 +145,7 @@ impl Session {
             | Statement::SetDefaultRole { .. } => return self.change_accounts(statement).await,
             Statement::Analyze(analyze) => return self.analyze(analyze, ctx).await,
             Statement::Bind(bind) => self.bind(bind).await?,
+            Statement::Backup(backup) => return Box::pin(self.backup(backup, ctx)).await,
             Statement::Admin(admin) => return self.administer(admin, ctx).await,
             Statement::TableMaintenance { verb, tables } => {
                 return self.maintain(*verb, tables, ctx).await;

@@ -5,7 +5,7 @@ use rutile_expr::types::{Datum, FieldType};
 
 use super::result::ResultSet;
 use crate::Result;
-use crate::catalog::job::{Job, JobProgress, JobState};
+use crate::catalog::job::{Advance, Job, JobProgress};
 use crate::catalog::meta;
 use crate::catalog::model::SchemaState;
 use crate::catalog::system_tables::{os, s, time_of, u};
@@ -37,17 +37,7 @@ pub async fn jobs(over: Option<u64>, ctx: &StatementContext) -> Result<ResultSet
 }
 
 fn row(job: &Job, progress: Option<&JobProgress>, ctx: &StatementContext) -> Vec<Datum> {
-    // What is known of another stage's rows tells nothing of this one.
-    let stage = job.work.as_ref().map(|work| work.stage);
-    let progress = progress.filter(|progress| Some(progress.stage) == stage);
-    let (done, estimated) = progress.map_or((job.rows_done, 0), |now| (now.rows_done, now.rows_estimated));
-    let percent = match (job.state, estimated) {
-        (JobState::Done, _) => Some(100),
-        (_, 0) => None,
-        _ => Some(done * 100 / estimated.max(done)),
-    };
-    let rate = progress.map(|now| now.rows_per_s).filter(|rate| *rate >= 1.0);
-    let left = rate.map(|rate| (estimated.saturating_sub(done) as f64 / rate).ceil() as u64);
+    let Advance { done, percent, rate, left } = job.advance(progress);
     let number = |number: Option<u64>| number.map_or(Datum::Null, u);
     vec![
         u(job.id.0 as u64),

@@ -7,6 +7,7 @@ mod result;
 mod server;
 mod statistics;
 mod tables;
+pub mod tasks;
 
 use crate::context::{Output, StatementContext, VariableScope};
 use crate::parser::ast::{ObjectName, ShowFilter, ShowWhat, Statement, VarScope};
@@ -68,6 +69,7 @@ async fn rows(what: &ShowWhat, pattern: Option<String>, ctx: &StatementContext) 
         W::Grants { user, using } => server::grants(user.as_ref(), using, ctx),
         W::Engine { name, what } => server::engine(name, what),
         W::CharacterSet | W::Collation | W::Engines | W::Plugins | W::Privileges => Ok(server::list(what)),
+        W::Tasks { kind } => tasks::tasks(kind, ctx).await,
         W::DdlJobs { limit } => jobs::jobs(*limit, ctx).await,
         W::StatsMeta => Ok(statistics::meta(ctx)),
         W::StatsHistograms => Ok(statistics::histograms(ctx)),

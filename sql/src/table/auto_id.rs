@@ -16,7 +16,8 @@ use tokio::sync::Mutex;
 use crate::catalog::model::{TableId, TableInfo};
 use crate::{Error, Result};
 
-const KEY_PREFIX: &[u8] = b"mauto";
+/// Of all sequences.
+pub const KEY_PREFIX: &[u8] = b"mauto";
 /// Numbers of the first range; each further range doubles.
 const RANGE_MIN: u64 = 16;
 const RANGE_MAX: u64 = 8192;
@@ -45,7 +46,8 @@ type Ranges = DashMap<(ClusterId, TableId, Sequence), Arc<Mutex<Range>>>;
 /// Shared by all sessions of the process; keyed by cluster, as a process may reach several.
 static RANGES: LazyLock<Ranges> = LazyLock::new(DashMap::new);
 
-fn key(table: TableId, sequence: Sequence) -> Vec<u8> {
+/// Where a sequence is kept.
+pub fn key(table: TableId, sequence: Sequence) -> Vec<u8> {
     let mut key = KEY_PREFIX.to_vec();
     codec::encode_i64(&mut key, table.0);
     key.push(match sequence {

@@ -5,8 +5,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::RwLock;
 use rutile_proto::codec;
 use rutile_proto::ids::Timestamp;
+use rutile_proto::release::{Feature, Release};
 
 use crate::sender::Cluster;
 
@@ -44,6 +46,8 @@ pub(crate) struct TxnCore {
     pub cluster: Arc<Cluster>,
     pub resolver: Arc<resolver::LockResolver>,
     pub open: Arc<open::OpenTimestamps>,
+    /// What all members have, as far as that is known.
+    pub release: Arc<RwLock<Release>>,
     /// Keys that are not in the cluster.
     pub private: Option<Arc<PrivateKeys>>,
 }
@@ -51,7 +55,13 @@ pub(crate) struct TxnCore {
 impl TxnCore {
     pub fn new(cluster: Arc<Cluster>) -> Self {
         let resolver = Arc::new(resolver::LockResolver::new(cluster.clone()));
-        TxnCore { resolver, cluster, open: Arc::default(), results: Arc::default(), private: None }
+        let release = Arc::new(RwLock::new(Release::FIRST));
+        TxnCore { resolver, cluster, release, open: Arc::default(), results: Arc::default(), private: None }
+    }
+
+    /// Whether all members know something.
+    pub fn has(&self, feature: Feature) -> bool {
+        self.release.read().has(feature)
     }
 
     /// Where a key lives that is not in the cluster.

@@ -4,7 +4,7 @@
 //! has written in the ranges it read between then and there; the check is itself a read at the commit timestamp, so that nobody who is
 //! about to write there can commit before it any more.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -80,6 +80,30 @@ fn insert(ranges: &mut BTreeMap<Bytes, Bytes>, KeyRange { mut start, mut end }: 
     ranges.insert(start, end);
 }
 
+/// Stores of another make do not tell what has changed: the range is read as it was and as it is.
+async fn compare(
+    snapshots: [&Snapshot; 2],
+    range: &KeyRange,
+    is_guarded: impl Fn(&Bytes) -> bool,
+) -> Result<()> {
+    let mut sides =
+        snapshots.map(|snapshot| (snapshot.scan(range.clone(), ScanOptions::default()), VecDeque::new()));
+    loop {
+        for (scanner, pairs) in &mut sides {
+            while pairs.is_empty()
+                && let Some(page) = scanner.next_page().await?
+            {
+                pairs.extend(page.into_iter().filter(|pair| !is_guarded(&pair.key)));
+            }
+        }
+        match sides.each_mut().map(|(_, pairs)| pairs.pop_front()) {
+            [None, None] => return Ok(()),
+            [then, now] if then == now => {}
+            [_, Some(pair)] | [Some(pair), _] => return Err(Error::ReadsChanged { key: pair.key }),
+        }
+    }
+}
+
 /// All reads of a transaction that ends, and what it has locked.
 pub(crate) struct ReadCheck {
     core: Arc<TxnCore>,
@@ -128,11 +152,15 @@ impl ReadCheck {
     }
 
     async fn check(&self, snapshot: &Snapshot, reads: &Reads, range: &KeyRange) -> Result<()> {
+        // What was locked by then was judged again under its lock.
+        let is_guarded = |key: &Bytes| self.locked.get(key).is_some_and(|by| *by <= reads.try_number);
+        if !self.core.has(crate::Feature::Files) {
+            let then = Snapshot::new(self.core.clone(), reads.ts).ignoring(self.start_ts);
+            return compare([&then, snapshot], range, is_guarded).await;
+        }
         let options = ScanOptions { changed_since: Some(reads.ts), ..ScanOptions::default() };
         let mut changed = snapshot.scan(range.clone(), options);
         while let Some(page) = changed.next_page().await? {
-            // What was locked by then was judged again under its lock.
-            let is_guarded = |key: &Bytes| self.locked.get(key).is_some_and(|by| *by <= reads.try_number);
             if let Some(pair) = page.into_iter().find(|pair| !is_guarded(&pair.key)) {
                 return Err(Error::ReadsChanged { key: pair.key });
             }

@@ -8,7 +8,9 @@ use parking_lot::Mutex;
 use rutile_proto::codec;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::key::txn_pd_key;
-use rutile_proto::kvrpcpb::{BatchGetRequest, CommandPri, Context, GetRequest, KeyError, LockInfo};
+use rutile_proto::kvrpcpb::{
+    BatchGetRequest, CommandPri, Context, ExportRequest, ExportResponse, GetRequest, KeyError, LockInfo,
+};
 
 use crate::backoff::{Backoff, BackoffKind};
 use crate::error::{Error, Result};
@@ -256,6 +258,20 @@ impl Snapshot {
     #[must_use]
     pub fn scan(&self, range: KeyRange, options: ScanOptions) -> Scanner {
         Scanner::new(self.clone(), range, options, Vec::new())
+    }
+
+    /// A sorted file of the beginning of the request's range.
+    pub async fn export(&self, request: ExportRequest) -> Result<ExportResponse> {
+        let request = ExportRequest { version: self.ts.0, ..request };
+        let (pd_key, mut backoff) = (txn_pd_key(&request.start_key), Backoff::new(Backoff::WRITE_MS));
+        loop {
+            let mut answer =
+                self.core.cluster.call(&pd_key, &request, |c| self.adjust(c), &mut backoff).await?;
+            match answer.error.take() {
+                None => return Ok(answer),
+                Some(error) => self.on_locks(vec![lock_of(error, self.ts)?], &mut backoff).await?,
+            }
+        }
     }
 
     /// Resolves or waits for locks in the way of this snapshot.

@@ -296,6 +296,8 @@ impl Transaction {
     pub async fn lock_keys(&self, keys: Vec<Bytes>, options: LockOptions) -> Result<Vec<LockedValue>> {
         self.inner.state.lock().check_running()?;
         let core = &self.inner.core;
+        let options =
+            LockOptions { shared: options.shared && core.has(crate::Feature::SharedLocks), ..options };
         let shared: Vec<Bytes> = keys.iter().filter(|key| core.private_of(key).is_none()).cloned().collect();
         let skipped = match self.mode() {
             _ if shared.is_empty() => HashSet::new(),

@@ -19,7 +19,7 @@ use crate::raftstore::api::RegionResult;
 use crate::raftstore::context::StoreContext;
 use crate::raftstore::messages::{PdEvent, StoreMsg};
 use crate::raftstore::registry::RegionHandle;
-use crate::raftstore::split;
+use crate::raftstore::{split, store};
 
 const RETRY: Duration = Duration::from_secs(1);
 /// Heartbeats on their way to the placement driver, at most.
@@ -224,8 +224,8 @@ fn act(ctx: &Arc<StoreContext>, pd: &Arc<dyn PdClient>, answer: pdpb::RegionHear
         return;
     }
     if let Some(peer) = answer.transfer_leader.as_ref().and_then(|t| t.peer) {
-        let region_id = answer.region_id;
-        let _ = ctx.store_of(region_id).send(StoreMsg::TransferLeader { region_id, peer });
+        let ctx = Arc::clone(ctx);
+        tokio::spawn(async move { store::hand_over(&ctx, &published.region, peer).await });
     } else if let Some(step) = answer.split_region.clone() {
         let (ctx, pd) = (Arc::clone(ctx), Arc::clone(pd));
         tokio::spawn(async move {

@@ -7,6 +7,7 @@ mod check_txn_status;
 mod cleanup;
 mod commit;
 mod delete_range;
+mod export;
 mod get;
 mod mvcc_get_by_key;
 mod pessimistic_lock;

@@ -59,7 +59,7 @@ impl Scheduler {
 }
 
 /// Runs a long scan where it holds up nobody.
-async fn blocking<T: Send + 'static>(
+pub(super) async fn blocking<T: Send + 'static>(
     priority: CommandPri,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T> {

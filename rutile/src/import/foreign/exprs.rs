@@ -1,11 +1,10 @@
 //! Expressions of definitions, as far as MySQL has the same.
 
+use crate::remote::quoted;
 use sqlparser::ast::{
     BinaryOperator as Binary, Expr, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, UnaryOperator,
     Value,
 };
-
-use crate::import::load::quoted;
 
 /// A text as it stands in statements.
 pub fn literal(text: &str) -> String {

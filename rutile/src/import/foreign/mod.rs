@@ -15,12 +15,13 @@ use mysql_async::prelude::Queryable;
 use self::pieces::Pieces;
 use self::schema::Schema;
 use self::values::{Insert, Kind, Value, copied};
-use super::load::{CHUNK_BYTES, Ending, TableLoad, TableName, quoted, refused, statement};
+use super::load::{CHUNK_BYTES, Ending, TableLoad, TableName, statement};
 use super::progress::Progress;
 use super::values::put;
 use super::{Import, fields};
 use crate::cli::Dialect;
 use crate::error::{Error, Result};
+use crate::remote::{quoted, refused};
 
 /// Brings a dump in.
 pub async fn load(import: &Arc<Import>, path: &Path, dialect: Dialect) -> Result<()> {

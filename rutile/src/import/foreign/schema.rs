@@ -17,7 +17,8 @@ use sqlparser::parser::Parser;
 use super::exprs::{inner, literal, name, written};
 use super::values::Kind;
 use crate::cli::Dialect;
-use crate::import::load::{TableName, quoted};
+use crate::import::load::TableName;
+use crate::remote::quoted;
 
 /// Bytes of a key that texts without a length share.
 const KEY_CHARACTERS: usize = 750;

@@ -410,7 +410,7 @@ impl Drop for Cluster {
 
 fn args(command: &str, flags: &[(&str, String)]) -> Vec<String> {
     let flags = flags.iter().flat_map(|(flag, value)| [(*flag).to_owned(), value.clone()]);
-    [command.to_owned()].into_iter().chain(flags).collect()
+    [command.to_owned(), "--insecure".to_owned()].into_iter().chain(flags).collect()
 }
 
 fn region_info(region: &Value) -> RegionInfo {

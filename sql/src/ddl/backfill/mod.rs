@@ -66,7 +66,7 @@ pub async fn fill(
     progress: &Progress,
     ctx: &StatementContext,
 ) -> Result<Option<Unsettled>> {
-    if is_small(table, &ctx.client).await? {
+    if !ctx.client.has(rutile_client::Feature::Files) || is_small(table, &ctx.client).await? {
         return rows::fill(table, indexes, progress, ctx).await.map(|()| None);
     }
     let indexes = indexes_of(table, indexes);

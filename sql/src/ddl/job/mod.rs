@@ -68,7 +68,8 @@ impl Rows {
                 ScanOptions { limit: Some(ROWS_FEW - found), key_only: true, ..ScanOptions::default() };
             found += snapshot.scan(row::row_range(id), options).collect().await?.len();
             if found >= ROWS_FEW {
-                return Ok(Rows::Many);
+                // Stores of another make cannot tell what is written meanwhile.
+                return Ok(if client.has(rutile_client::Feature::Files) { Rows::Many } else { Rows::Few });
             }
         }
         Ok(if found == 0 { Rows::None } else { Rows::Few })

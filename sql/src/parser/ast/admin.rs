@@ -195,6 +195,10 @@ pub enum ShowWhat {
     DdlJobs {
         limit: Option<u64>,
     },
+    /// `BACKUPS`, `RESTORES`, `IMPORTS`
+    Tasks {
+        kind: &'static str,
+    },
     /// `STATS_META`: rows of tables, and how many of them changed.
     StatsMeta,
     /// `STATS_HISTOGRAMS`: what is known of columns.
@@ -300,6 +304,8 @@ pub enum Admin {
     Jobs { verb: JobVerb, ids: Vec<u64> },
     /// `CHECK TABLE table, …`, `CHECK INDEX table index`
     Check { tables: Vec<ObjectName>, index: Option<Ident> },
+    /// `NOTE IMPORT id subject done OF total [end]`: a client tells how far it is.
+    Import { id: u64, subject: String, done: u64, total: u64, end: Option<String> },
 }
 
 /// `'user'@'host'`; without a host, `%`.

@@ -4,6 +4,7 @@
 //! (titles of unnamed result columns, texts of default expressions) is stored here, so nobody needs the source again.
 
 mod admin;
+mod backup;
 mod ddl;
 mod dml;
 mod expr;
@@ -16,6 +17,7 @@ mod view;
 mod walk;
 
 pub use admin::*;
+pub use backup::*;
 pub use ddl::*;
 pub use dml::*;
 pub use expr::*;
@@ -128,6 +130,7 @@ pub enum Statement {
         tables: Vec<ObjectName>,
     },
     Admin(Admin),
+    Backup(Box<Backup>),
     Bind(Bind),
     Shutdown,
 
@@ -192,6 +195,7 @@ impl Statement {
             | S::Analyze(_)
             | S::TableMaintenance { .. }
             | S::Admin(_)
+            | S::Backup(_)
             | S::CreateUser(_)
             | S::AlterUser(_)
             | S::DropUser { .. }

@@ -1,8 +1,12 @@
 //! The command line.
 
+mod operate;
+
 use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
+
+pub use self::operate::*;
 
 /// A MySQL-compatible distributed SQL database. Without a command: the playground.
 #[derive(Debug, Parser)]
@@ -29,8 +33,19 @@ pub enum Command {
     Sql(SqlArgs),
     /// Looks at a running cluster.
     Ctl(CtlArgs),
-    /// Brings dumps (mysqldump, mydumper) and CSV files into a server.
+    /// Brings dumps (mysqldump, mydumper) and CSV files into a server, or moves a running MySQL there.
     Import(ImportArgs),
+    /// Backs databases up to a folder or a bucket, and verifies that.
+    Backup(BackupArgs),
+    /// Brings databases back from a backup.
+    Restore(RestoreArgs),
+    /// Makes certificates.
+    #[command(subcommand)]
+    Cert(CertCommand),
+    /// Looks at clocks, disks, limits, versions and certificates of a cluster, and says what to do.
+    Doctor(ClusterArgs),
+    /// Lets a machine go on although most of the others are lost for good. What only those had is gone.
+    Recover(RecoverArgs),
 }
 
 /// What all processes understand.
@@ -45,6 +60,12 @@ pub struct CommonArgs {
     /// error, warn, info, debug, trace, or a filter like info,rutile_kv=debug.
     #[arg(long, value_name = "LEVEL")]
     pub log_level: Option<String>,
+    /// This machine's certificates, from `rutile cert node`; else RUTILE_CERTS is taken.
+    #[arg(long, value_name = "DIR")]
+    pub certs: Option<PathBuf>,
+    /// Listen beyond this machine without certificates: whoever reaches the ports can read and wipe everything.
+    #[arg(long, conflicts_with = "certs")]
+    pub insecure: bool,
 }
 
 /// Options of the playground.
@@ -65,7 +86,7 @@ pub struct PlaygroundArgs {
     /// MySQL protocol [default: 4000].
     #[arg(long, value_name = "PORT")]
     pub sql_port: Option<u16>,
-    /// HTTP status [default: 10080].
+    /// Console and HTTP status [default: 10080].
     #[arg(long, value_name = "PORT")]
     pub status_port: Option<u16>,
     /// Placement driver, gRPC and HTTP [default: 2379].
@@ -106,6 +127,9 @@ pub struct PdArgs {
     /// name=http://host:port,… of all members.
     #[arg(long, value_name = "MEMBERS")]
     pub initial_cluster: Option<String>,
+    /// On an empty directory: take the place of the member of this name, which is lost for good.
+    #[arg(long)]
+    pub replace: bool,
 }
 
 /// Options of a store.
@@ -169,17 +193,15 @@ pub enum Dialect {
 #[derive(Debug, Clone, Args)]
 pub struct ImportArgs {
     /// Dumps (.sql), tables (.csv, .tsv, .parquet), each perhaps packed (.gz, .zst), and folders of them, such as mydumper makes.
-    #[arg(required = true, value_name = "PATH")]
+    #[arg(required_unless_present = "follow", value_name = "PATH")]
     pub sources: Vec<PathBuf>,
-    /// The server, by its MySQL protocol.
-    #[arg(long, default_value = "127.0.0.1:4000", value_name = "HOST:PORT")]
-    pub server: String,
-    /// Who imports.
-    #[arg(long, default_value = "root")]
-    pub user: String,
-    /// Has the password; else RUTILE_PASSWORD is taken.
-    #[arg(long, value_name = "FILE")]
-    pub password_file: Option<PathBuf>,
+    /// Instead: copies a running MySQL or MariaDB, mysql://user@host:port/[database,…], and follows its binlog until Ctrl-C.
+    /// RUTILE_SOURCE_PASSWORD has its password.
+    #[arg(long, value_name = "URL", conflicts_with_all = ["sources", "database", "table"])]
+    pub follow: Option<String>,
+    /// Where to.
+    #[command(flatten)]
+    pub to: ServerArgs,
     /// For what names no database.
     #[arg(long)]
     pub database: Option<String>,
@@ -215,15 +237,9 @@ pub struct ImportArgs {
 /// Options of the tool.
 #[derive(Debug, Clone, Args)]
 pub struct CtlArgs {
-    /// Placement drivers.
-    #[arg(
-        long,
-        global = true,
-        default_value = "127.0.0.1:2379",
-        value_name = "HOST:PORT,…",
-        value_delimiter = ','
-    )]
-    pub pd: Vec<String>,
+    /// Which cluster.
+    #[command(flatten)]
+    pub cluster: ClusterArgs,
     /// What to show.
     #[command(subcommand)]
     pub command: CtlCommand,

@@ -1,0 +1,84 @@
+//! A SQL server as the tools reach it: by the MySQL protocol.
+
+use std::path::Path;
+
+use mysql_async::{Conn, Opts, OptsBuilder, SslOpts, Value};
+use rutile_net::tls::AUTHORITY_FILE;
+
+use crate::cli::ServerArgs;
+use crate::error::{Error, Result};
+use crate::security;
+
+/// The server, and who asks.
+#[derive(Clone)]
+pub struct Server(pub Opts);
+
+impl Server {
+    /// As the command line says.
+    pub fn of(args: &ServerArgs) -> Result<Server> {
+        let (host, port) = args.server.rsplit_once(':').unwrap_or((&args.server, "4000"));
+        let port = port.parse().map_err(|_| Error::Config(format!("{}: no such port", args.server)))?;
+        let password = args
+            .password_file
+            .as_deref()
+            .map(secret_in)
+            .transpose()?
+            .or_else(|| std::env::var("RUTILE_PASSWORD").ok());
+        let tls = security::folder(&args.certs)
+            .map(|dir| SslOpts::default().with_root_certs(vec![dir.join(AUTHORITY_FILE).into()]));
+        Ok(Server(
+            OptsBuilder::default()
+                .ip_or_hostname(host)
+                .tcp_port(port)
+                .user(Some(&args.user))
+                .pass(password)
+                .ssl_opts(tls)
+                .into(),
+        ))
+    }
+
+    /// `host:port`.
+    pub fn address(&self) -> String {
+        format!("{}:{}", self.0.ip_or_hostname(), self.0.tcp_port())
+    }
+
+    pub async fn connect(&self, database: &str) -> Result<Conn> {
+        let options = OptsBuilder::from_opts(self.0.clone())
+            .prefer_socket(false)
+            .db_name((!database.is_empty()).then_some(database));
+        Conn::new(options).await.map_err(|error| Error::Connection(format!("{}: {error}", self.address())))
+    }
+}
+
+/// The one line of a file.
+pub fn secret_in(path: &Path) -> Result<String> {
+    let text = std::fs::read_to_string(path)
+        .map_err(|error| Error::Config(format!("{}: {error}", path.display())))?;
+    Ok(text.trim_end_matches(['\r', '\n']).to_owned())
+}
+
+/// What a server has refused.
+pub fn refused(error: &mysql_async::Error) -> Error {
+    match error {
+        mysql_async::Error::Server(error) => {
+            Error::Import(format!("ERROR {} ({}): {}", error.code, error.state, error.message))
+        }
+        other => Error::Connection(other.to_string()),
+    }
+}
+
+impl From<mysql_async::Error> for Error {
+    fn from(error: mysql_async::Error) -> Error {
+        refused(&error)
+    }
+}
+
+/// A name in quotes.
+pub fn quoted(name: &str) -> String {
+    format!("`{}`", name.replace('`', "``"))
+}
+
+/// A text in quotes.
+pub fn literal(text: &str) -> String {
+    Value::from(text).as_sql(false)
+}

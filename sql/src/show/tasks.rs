@@ -1,0 +1,56 @@
+//! SHOW BACKUPS, RESTORES and IMPORTS, and what BACKUP and RESTORE answer.
+
+use std::time::Duration;
+
+use rutile_client::Timestamp;
+use rutile_expr::types::Datum;
+
+use super::result::ResultSet;
+use crate::Result;
+use crate::backup::log::Log;
+use crate::backup::{Done, utc};
+use crate::catalog::system_tables::{os, s, u};
+use crate::catalog::task::Task;
+use crate::context::{Output, StatementContext};
+
+/// Continuous backups, then those of a kind that run, and the last ones.
+pub(super) async fn tasks(kind: &str, ctx: &StatementContext) -> Result<ResultSet> {
+    let mut rows = Vec::new();
+    for log in Log::list(&ctx.client).await?.iter().filter(|_| kind == "BACKUP") {
+        let state = log.error.as_deref().unwrap_or("continuous");
+        rows.push(vec![s(log.subject()), s(state), Datum::Null, Datum::Null, Datum::Null, time(log.until())]);
+    }
+    for task in Task::list(&ctx.client).await?.iter().filter(|task| task.kind.eq_ignore_ascii_case(kind)) {
+        let [begun, until] = [task.begun_ms, task.noted_ms].map(|ms| time(Timestamp::compose(ms, 0)));
+        rows.push(vec![
+            s(&task.subject),
+            s(task.state()),
+            u(task.percent()),
+            task.seconds_left().map_or(Datum::Null, u),
+            begun,
+            until,
+        ]);
+    }
+    Ok(ResultSet::empty("Subject:text State:text Percent:n Seconds_left:n Begun_UTC:32 Until_UTC:32")
+        .with_rows(rows))
+}
+
+/// One row.
+pub fn done(done: &Done, took: Duration) -> Result<Output> {
+    let checksum = os(done.checksum.map(|checksum| format!("{checksum:016x}")));
+    let row = vec![
+        s(&done.place),
+        time(done.at),
+        u(done.tables as u64),
+        u(done.bytes),
+        checksum,
+        s(format!("{:.2}", took.as_secs_f64())),
+    ];
+    ResultSet::empty("Place:text As_of_UTC:32 Tables:n Bytes:n Checksum:16 Seconds:16")
+        .with_rows(vec![row])
+        .output()
+}
+
+fn time(ts: Timestamp) -> Datum {
+    s(utc(ts).trim_end_matches(" UTC"))
+}
