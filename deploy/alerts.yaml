@@ -1,0 +1,54 @@
+# Rules for Prometheus; see prometheus.yaml.
+groups:
+  - name: rutile
+    rules:
+      - alert: RutileProcessDown
+        expr: up{job="rutile"} == 0
+        for: 2m
+        labels: { severity: critical }
+        annotations: { summary: "{{ $labels.instance }} does not answer. Start it." }
+      - alert: RutileNoLeader
+        expr: max(rutile_pd_raft{name="leads"}) == 0
+        for: 1m
+        labels: { severity: critical }
+        annotations: { summary: "No placement driver leads, so nothing works. Start those that are down." }
+      - alert: RutileStoreDown
+        expr: sum(rutile_pd_store_states{state=~"Disconnected|Down"}) > 0
+        for: 2m
+        labels: { severity: critical }
+        annotations: { summary: "A store is silent: see rutile ctl stores." }
+      - alert: RutileReplicasMissing
+        expr: max(rutile_pd_regions_lacking_replicas) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations: { summary: "{{ $value }} regions lack a replica. Stop no store now." }
+      - alert: RutileReplicasDiffer
+        expr: rutile_kv_consistency_errors_total > 0
+        for: 0m
+        labels: { severity: critical }
+        annotations: { summary: "{{ $labels.instance }} has other data than its leader. Decommission it." }
+      - alert: RutileDiskFilling
+        expr: rutile_pd_store_bytes{kind="available"} / ignoring (kind) rutile_pd_store_bytes{kind="capacity"} < 0.15
+        for: 5m
+        labels: { severity: warning }
+        annotations: { summary: "{{ $labels.store }} is nearly full. Add a store, or make room." }
+      - alert: RutileDiskSlow
+        expr: histogram_quantile(0.99, sum by (le, instance) (rate(rutile_kv_raft_log_write_seconds_bucket[2m]))) > 0.1
+        for: 10m
+        labels: { severity: warning }
+        annotations: { summary: "Commits wait for the disk of {{ $labels.instance }}." }
+      - alert: RutileStatementsFail
+        expr: sum(rate(rutile_sql_errors_total[5m])) > 0.05 * sum(rate(rutile_sql_questions[5m]))
+        for: 10m
+        labels: { severity: warning }
+        annotations: { summary: "More than one statement in twenty fails: see Statements in the console." }
+      - alert: RutileBackupBehind
+        expr: max(rutile_sql_backup_lag_seconds) > 300
+        for: 1m
+        labels: { severity: critical }
+        annotations: { summary: "A continuous backup is {{ $value }} s behind: see SHOW BACKUPS." }
+      - alert: RutileCertificateEnds
+        expr: rutile_certificate_expiry_timestamp_seconds - time() < 30 * 86400
+        for: 0m
+        labels: { severity: warning }
+        annotations: { summary: "Renew the certificate of {{ $labels.instance }}: rutile cert node." }
