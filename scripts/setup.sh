@@ -1,12 +1,13 @@
 #!/usr/bin/env bash
-# Installs what building, testing and (with "bench") benchmarking need on Debian 12. Safe to run again.
+# Installs what building, testing and (with "bench") benchmarking need on Debian 12; with "run", only what building needs. Safe to run again.
 set -euo pipefail
 venv="${RUTILE_VENV:-$HOME/.cache/rutile/venv}"
 sudo=""; [ "$(id -u)" = 0 ] || sudo=sudo
 
-packages=(build-essential clang libclang-dev pkg-config python3-venv mariadb-client sysbench default-jdk-headless maven etcd-client iproute2 nftables haproxy
-  libmariadb-dev python3-dev ruby-activerecord ruby-mysql2)
-[ "${1:-}" = bench ] && packages+=(mariadb-server galera-4 rsync socat lsof etcd-server)
+packages=(build-essential clang libclang-dev pkg-config mariadb-client)
+[ "${1:-}" = run ] || packages+=(python3-venv sysbench default-jdk-headless maven etcd-client iproute2 nftables haproxy
+  libmariadb-dev python3-dev ruby-activerecord ruby-mysql2 mariadb-server chromium fonts-dejavu-core curl openssl)
+[ "${1:-}" = bench ] && packages+=(galera-4 rsync socat lsof etcd-server)
 missing=()
 for p in "${packages[@]}"; do
   dpkg-query -W -f '${Status}' "$p" 2>/dev/null | grep -q 'ok installed' && continue
@@ -31,7 +32,7 @@ fi
 
 requirements="$(dirname "$0")/../tests/clients/python/requirements.txt"
 stamp="$venv/.requirements"
-if ! cmp -s "$requirements" "$stamp"; then
+if [ "${1:-}" != run ] && ! cmp -s "$requirements" "$stamp"; then
   python3 -m venv "$venv"
   "$venv/bin/pip" install -q --disable-pip-version-check -r "$requirements"
   cp "$requirements" "$stamp"

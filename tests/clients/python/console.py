@@ -1,0 +1,136 @@
+"""Works through one SQL server and looks at another one's console, in Chromium. Usage: console.py work|afterwards SQL_PORT CONSOLE_PORT"""
+
+import os
+import random
+import re
+import shutil
+import subprocess
+import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import pymysql
+from playwright.sync_api import expect, sync_playwright
+
+PAGES = ["", "cluster", "heat", "statements", "sessions", "jobs"]
+PICTURES = os.environ.get("CONSOLE_PICTURES")
+PORT, SITE = int(sys.argv[2]), f"https://127.0.0.1:{sys.argv[3]}/"
+
+
+def session(*statements):
+    cursor = pymysql.connect(host="127.0.0.1", port=PORT, user="root", autocommit=True).cursor()
+    for statement in statements:
+        cursor.execute(statement)
+    return cursor
+
+
+def log_in(page, user, password):
+    """By keyboard alone."""
+    page.goto(SITE)
+    expect(page.get_by_label("User")).to_be_focused()
+    page.keyboard.type(user)
+    page.keyboard.press("Tab")
+    page.keyboard.type(password)
+    with page.expect_navigation():
+        page.keyboard.press("Enter")
+
+
+def shows(page, name, *patterns):
+    for _ in range(60):
+        page.goto(SITE + name)
+        text = page.locator("main").text_content()
+        if all(re.search(pattern, text) for pattern in patterns):
+            return
+        time.sleep(1)
+    sys.exit(f"/{name} does not show {patterns}: {text}")
+
+
+def picture(page, name):
+    if PICTURES:
+        page.screenshot(path=f"{PICTURES}/{name}.png")
+
+
+def shop():
+    db = session(
+        "CREATE DATABASE shop",
+        "USE shop",
+        "CREATE TABLE item (id INT PRIMARY KEY, price INT, stock INT)",
+        "CREATE TABLE sale (id INT PRIMARY KEY AUTO_INCREMENT, item INT, KEY (item))",
+        "CREATE USER admin IDENTIFIED BY 'a', watcher IDENTIFIED BY 'w', clerk IDENTIFIED BY 'c'",
+        "GRANT ALL ON *.* TO admin",
+        "GRANT PROCESS ON *.* TO watcher",
+    )
+    with open("shop.item.csv", "w") as file:
+        file.writelines(f"{n},{n * 7 % 5000},100\n" for n in range(20000))
+    subprocess.run(["rutile", "import", "--server", f"127.0.0.1:{PORT}", "shop.item.csv"], check=True)
+    for price in range(5):
+        db.execute("SELECT * FROM item WHERE price = %s", price)
+    db.execute("ALTER TABLE item ADD INDEX (price)")
+    seconds, begun = int(os.environ.get("CONSOLE_SECONDS", 3)), time.monotonic()
+    while (part := (time.monotonic() - begun) / seconds) < 1:
+        item = 14242 if part > 0.3 and random.random() < 0.7 else random.randrange(20000)
+        db.execute("SELECT * FROM item WHERE price = %s", random.randrange(5000))
+        db.execute("UPDATE item SET stock = stock - 1 WHERE id = %s", item)
+        db.execute("INSERT INTO sale (item) VALUES (%s)", item)
+        time.sleep(0.03)
+    db.execute(f"BACKUP DATABASE shop TO 'file://{os.getcwd()}/backup'")
+    return db
+
+
+def work(page):
+    db = shop()
+    for user, password, refusal in [("admin", "w", "Access denied"), ("clerk", "c", "PROCESS")]:
+        log_in(page, user, password)
+        expect(page.get_by_role("alert")).to_contain_text(refusal)
+    log_in(page, "admin", "a")
+    shows(page, "", "Stores up: 3 of 3", r"Space used[1-9]")
+    picture(page, "overview")
+    shows(page, "cluster", "Placement driver pd2", r"Leads \d+ of", r"store \d+, leads")
+    picture(page, "cluster")
+    shows(page, "statements", r"`price` = \?", r"Its plan[\s\S]*index:price[\s\S]*A (slower|faster) one[\s\S]*TableFullScan")
+    page.locator("details:not([open]) summary", has_text="2 plans").evaluate_all("all => all.forEach(one => one.click())")
+    picture(page, "statements")
+    light = page.evaluate("getComputedStyle(document.body).backgroundColor")
+    page.emulate_media(color_scheme="dark")
+    assert page.evaluate("getComputedStyle(document.body).backgroundColor") != light
+    shows(page, "heat?show=writes", r"shop.item\d+ % at id 14242", "shop.sale, index item")
+    picture(page, "heat")
+    shows(page, "jobs", "shop.item.csvdone", r"backupshop to \S+done 100 %", "add index")
+    picture(page, "jobs")
+
+    holder = session("BEGIN", "DELETE FROM shop.item WHERE id = 7")
+    waiter = ThreadPoolExecutor().submit(session, "BEGIN", "UPDATE shop.item SET stock = LENGTH('<i>') WHERE id = 7", "COMMIT")
+    shows(page, "sessions", f"waits for {holder.connection.thread_id()} at", "shop.item id 7", "<i>")
+    picture(page, "sessions")
+    page.set_viewport_size({"width": 360, "height": 740})
+    for name in PAGES:
+        answer = page.goto(SITE + name)
+        assert answer.ok and len(answer.body()) < 300_000, name
+        assert page.evaluate("document.documentElement.scrollWidth") <= 360, f"/{name} is wider than a phone"
+        picture(page, f"phone-{name}")
+    shows(page, "sessions", "blocks 1")
+    page.get_by_role("row").filter(has_text="blocks 1").get_by_role("button", name="End connection").press("Enter")
+    waiter.result(timeout=40)
+
+    end = {"server": 1, "connection": 1, "whole": "true"}
+    assert page.request.post(SITE + "sessions", form=end, headers={"Origin": "https://elsewhere.example"}).status == 403
+    db.execute("ALTER USER admin IDENTIFIED BY 'another'")
+    log_in(page, "watcher", "w")
+    assert page.request.post(SITE + "sessions", form=end).status == 403
+
+
+def afterwards(page):
+    """All SQL servers were started anew, and a store is gone."""
+    session()
+    log_in(page, "watcher", "w")
+    shows(page, "heat?show=writes&period=7d", "at id 14242")
+    shows(page, "", "It needs help", r"store \d+ at \S+ does not answer")
+
+
+with sync_playwright() as playwright:
+    browser = playwright.chromium.launch(executable_path=shutil.which("chromium"))
+    tab = browser.new_page(ignore_https_errors=True, viewport={"width": 1240, "height": 760})
+    asked = []
+    tab.on("request", lambda request: asked.append(request.url))
+    {"work": work, "afterwards": afterwards}[sys.argv[1]](tab)
+    assert all(url.startswith(SITE) for url in asked), asked

@@ -1,0 +1,243 @@
+//! Backups, judged by their restores.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use rutile_tests::cluster::until;
+use rutile_tests::ports;
+use rutile_tests::process::Playground;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::{JoinHandle, JoinSet};
+
+use crate::machines::{Aside, Machines, Shell, has, numbers, refused, source, sql};
+
+/// An S3 server behind a link that can be cut.
+struct Bucket {
+    ports: [u16; 2],
+    link: Option<JoinHandle<()>>,
+    runtime: tokio::runtime::Runtime,
+    _server: Aside,
+}
+
+impl Bucket {
+    fn start(shell: &Shell) -> Result<Bucket> {
+        let ports = ports::free()?;
+        let _server = shell.aside(&format!("moto_server -p {} >s3.log 2>&1", ports[0]))?;
+        shell.wait(&format!("curl -fsS -X PUT http://127.0.0.1:{}/backups", ports[0]))?;
+        let mut bucket = Bucket { ports, link: None, runtime: tokio::runtime::Runtime::new()?, _server };
+        bucket.appear()?;
+        Ok(bucket)
+    }
+
+    fn url(&self) -> String {
+        format!(
+            "s3://backups/bank?endpoint=http://127.0.0.1:{}&access-key=a&secret-access-key=b",
+            self.ports[1]
+        )
+    }
+
+    fn appear(&mut self) -> Result<()> {
+        let (listener, server) =
+            (self.runtime.block_on(TcpListener::bind(("127.0.0.1", self.ports[1])))?, self.ports[0]);
+        self.link = Some(self.runtime.spawn(async move {
+            let mut links = JoinSet::new();
+            while let Ok((mut near, _)) = listener.accept().await {
+                links.spawn(async move {
+                    tokio::io::copy_bidirectional(
+                        &mut near,
+                        &mut TcpStream::connect(("127.0.0.1", server)).await?,
+                    )
+                    .await
+                });
+            }
+        }));
+        Ok(())
+    }
+
+    fn disappear(&mut self) {
+        self.link.take().inspect(|link| link.abort());
+    }
+}
+
+fn dump(shell: &Shell, port: u16, databases: &str) -> Result<String> {
+    shell.run(&format!("mysqldump --no-defaults -h127.0.0.1 -P{port} -uroot --skip-comments --hex-blob {databases} | sed 's/ AUTO_INCREMENT=[0-9]*//'"))
+}
+
+#[test]
+fn everything_comes_back_in_another_cluster() -> Result<()> {
+    let (shell, from, to) = (
+        Shell::new()?,
+        Playground::start_configured("sql.gc_life_time_seconds = 1\nkv.gc.poll-interval = '100ms'")?,
+        Playground::start()?,
+    );
+    let (from, to, place) = (from.ports.sql, to.ports.sql, format!("file://{}", shell.path("all")));
+    sql(from, &format!("source {}", source("tests/releases/shop.sql").display()))?;
+    shell.run("echo secret >key; echo wrong >other")?;
+    let rutile = |command: &str, port: u16| {
+        shell.run(&format!(
+            "rutile {command} {place} --server 127.0.0.1:{port} --encryption-password-file key"
+        ))
+    };
+    rutile("backup", from)?;
+    sql(
+        from,
+        "USE shop; DELETE FROM item WHERE id % 3 = 0; ALTER TABLE sale TRUNCATE PARTITION p1; ALTER TABLE item ADD INDEX (made); DO SLEEP(4)",
+    )?;
+    ensure!(!rutile("backup --incremental", from)?.contains("warning"));
+    has(&shell.run(&format!("rutile backup verify {place} --encryption-password-file key"))?, "is good")?;
+    refused(
+        shell.run(&format!("rutile backup verify {place} --encryption-password-file other")),
+        "another password",
+    )?;
+    refused(shell.run(&format!("rutile backup verify {place}")), "is encrypted")?;
+
+    rutile("restore", to)?;
+    ensure!(dump(&shell, from, "shop")? == dump(&shell, to, "shop")?);
+    has(&sql(to, "SHOW GRANTS FOR clerk")?, "`shop`")?;
+    sql(to, "USE shop; INSERT INTO item (name) VALUES ('new'); INSERT INTO sale (item) VALUES (1), (2)")?;
+    refused(rutile("restore", to), "already exists")?;
+    refused(rutile("backup", to), "another cluster")?;
+    refused(rutile("restore --database none", to), "Unknown database")?;
+
+    rutile("restore --database shop --as shop2", to)?;
+    has(&rutile("restore --table shop.note --as shop2.note_before", to)?, "is not restored")?;
+    ensure!(
+        sql(to, "DROP DATABASE shop; SELECT COUNT(*) FROM shop2.cheap")?
+            == sql(from, "SELECT COUNT(*) FROM shop.cheap")?
+    );
+    ensure!(sql(to, "USE shop2; DELETE FROM item; SELECT COUNT(*) FROM note")? == "0");
+
+    shell.run("printf damage | dd of=$(ls -S all/data/*/* | sed -n 1p) seek=200 bs=1 conv=notrunc")?;
+    refused(rutile("restore", to), "is damaged")?;
+    refused(sql(to, "USE shop"), "1049")?;
+    shell.run("rm all/segments/*-full")?;
+    refused(rutile("restore", to), "has lost")
+}
+
+#[test]
+fn what_is_interrupted_goes_on() -> Result<()> {
+    let (shell, mut db) = (Shell::new()?, Playground::start()?);
+    let (port, place) = (db.ports.sql, format!("file://{}", shell.path("big")));
+    sql(
+        port,
+        &format!(
+            "CREATE DATABASE big; CREATE TABLE big.t (id INT PRIMARY KEY) SELECT id, RANDOM_BYTES(600) AS b FROM {}",
+            numbers(20_000)
+        ),
+    )?;
+    for (kind, more) in [("backup", ""), ("restore", "--as copy")] {
+        let line = format!("rutile {kind} {place} --database big {more} --server 127.0.0.1:{port}");
+        let _slow = shell.aside(&format!("{line} --rate-limit 1 --jobs 1 2>/dev/null"))?;
+        until("half is done", || {
+            Ok(!sql(port, &format!("SHOW {kind}s WHERE State = 'running' AND Percent > 50"))?.is_empty())
+        })?;
+        db.kill()?;
+        db.spawn()?;
+        if kind == "restore" {
+            // It has no need of these any more.
+            shell.run(
+                "dd if=/dev/zero of=$(ls -tr big/data/*/* | sed -n 1p) bs=1k seek=100 count=1 conv=notrunc",
+            )?;
+        }
+        ensure!(shell.run(&line)?.contains("interrupted backup") == (kind == "backup"));
+    }
+    ensure!(sql(port, "SELECT COUNT(*) FROM big.t NATURAL JOIN copy.t c")? == "20000");
+    Ok(())
+}
+
+/// All that a database has, in one snapshot.
+const SUMS: &str =
+    "SELECT SUM(balance), SUM(balance * id) FROM account; SELECT COUNT(*), SUM(amount) FROM transfer";
+
+#[test]
+fn any_moment_of_a_bank_comes_back_whatever_fails() -> Result<()> {
+    let mut all = Machines::start(3)?;
+    let (port, mut bucket, ended) = (all.sql[0].port, Bucket::start(&all.shell)?, AtomicBool::new(false));
+    let bank = |statements: &str| sql(port, &format!("USE bank; SET time_zone = '+00:00'; {statements}"));
+    sql(port, "CREATE DATABASE bank")?;
+    bank(&format!(
+        "CREATE TABLE account (id INT PRIMARY KEY) SELECT id, 100 AS balance, RANDOM_BYTES(300) AS photo FROM {}",
+        numbers(10_000)
+    ))?;
+    bank(
+        "CREATE TABLE transfer (id SERIAL PRIMARY KEY, amount INT); CREATE TABLE imported (id INT PRIMARY KEY)",
+    )?;
+    let (mut moments, url) = (Vec::new(), bucket.url());
+    std::thread::scope(|threads| {
+        threads.spawn(|| while !ended.load(Ordering::Relaxed) {
+            let [from, to, amount] = [(); 3].map(|()| rand::random_range(1..=10_000));
+            let add = |id, amount: i32| format!("UPDATE account SET balance = balance + {amount} WHERE id = {id}");
+            let note = format!("INSERT INTO transfer (amount) VALUES ({amount}); DELETE FROM transfer WHERE id % 50 = {to} % 50");
+            bank(&format!("BEGIN; {}; {}; {note}; COMMIT", add(from, -amount), add(to, amount))).ok();
+        });
+        let mut course = || {
+            let first = threads.spawn(|| {
+                bank(&format!("BACKUP DATABASE bank TO '{url}' CONTINUOUS RATE_LIMIT = 1 MB/SECOND"))
+            });
+            until("it is under way", || Ok(!bank("SHOW BACKUPS WHERE Percent > 0")?.is_empty()))?;
+            bucket.disappear();
+            all.kv.iter_mut().try_for_each(|store| store.restart())?;
+            bucket.appear()?;
+            first.join().ok().context("no backup")??;
+            for step in 0..8 {
+                match step {
+                    0 => drop(all.shell.run(&format!("seq 20000 >bank.imported.csv; rutile import --server 127.0.0.1:{port} bank.imported.csv"))?),
+                    1 => drop(bank("ALTER TABLE account ADD INDEX (balance)")?),
+                    2 => bucket.disappear(),
+                    3 => drop(bank("TRUNCATE transfer")?),
+                    4 => {
+                        all.kv[1].restart()?;
+                        all.sql[1..].iter_mut().try_for_each(|server| server.restart())?;
+                        until("it is told", || Ok(bank("SHOW BACKUPS")?.contains("cannot be used")))?;
+                        bucket.appear()?;
+                    }
+                    // Long enough for the stores to answer from their journals.
+                    _ => std::thread::sleep(Duration::from_secs(5)),
+                }
+                std::thread::sleep(Duration::from_millis(rand::random_range(1000..2000)));
+                moments.push(moment(&bank)?);
+            }
+            anyhow::Ok(())
+        };
+        let done = course();
+        ended.store(true, Ordering::Relaxed);
+        done
+    })?;
+    let last = &moments[moments.len() - 1].0;
+    until("the log has it all", || {
+        Ok(!bank(&format!("SHOW BACKUPS WHERE State = 'continuous' AND Until_UTC > '{last}'"))?.is_empty())
+    })?;
+    for (at, (time, sums)) in moments.iter().enumerate() {
+        bank(&format!("RESTORE DATABASE bank AS then{at} FROM '{url}' AS OF TIMESTAMP '{time}'"))?;
+        let found = bank(&format!("USE then{at}; ADMIN CHECK TABLE account, transfer; {SUMS}"))?;
+        ensure!(
+            found == *sums && found.starts_with("1000000\t"),
+            "step {at}, {time}: {found} and not {sums}"
+        );
+        ensure!(bank(&format!("SELECT COUNT(*) FROM then{at}.imported"))? == "20000");
+        ensure!(bank(&format!("SHOW INDEX FROM then{at}.account"))?.contains("balance") == (at >= 1));
+    }
+    refused(
+        bank(&format!("RESTORE DATABASE bank AS later FROM '{url}' AS OF TIMESTAMP NOW() + INTERVAL 1 HOUR")),
+        "reaches from",
+    )?;
+    has(&all.shell.run(&format!("rutile backup stop '{url}' --server 127.0.0.1:{port}"))?, "has ended")?;
+    has(&all.shell.run(&format!("rutile backup verify '{url}'"))?, "is good")
+}
+
+/// A millisecond just gone in which nothing was committed, and what the cluster itself says of it.
+fn moment(bank: &impl Fn(&str) -> Result<String>) -> Result<(String, String)> {
+    loop {
+        let time = bank("SELECT NOW(3) - INTERVAL 0.5 SECOND")?;
+        let sums = |ms| {
+            bank(&format!(
+                "START TRANSACTION READ ONLY AS OF TIMESTAMP '{time}' + INTERVAL {ms}000 MICROSECOND; {SUMS}"
+            ))
+        };
+        let before = sums(0)?;
+        if before == sums(1)? {
+            return Ok((time, before));
+        }
+    }
+}

@@ -1,0 +1,184 @@
+//! Restarts, upgrades, replaced members, a lost majority.
+
+use anyhow::{Result, ensure};
+use rutile_proto::metapb;
+use rutile_proto::metapb::Store;
+use rutile_proto::pdpb::pd_client::PdClient;
+use rutile_proto::pdpb::{BootstrapRequest, GetMembersRequest, PutStoreRequest, RequestHeader};
+use rutile_proto::release::Release;
+use rutile_tests::cluster::{Cluster, until};
+use rutile_tests::ports;
+
+use crate::machines::{Machines, Shell, has, refused, source, sql, start};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rolling_restart_costs_no_error_and_no_lock() -> Result<()> {
+    use mysql_async::prelude::Queryable;
+    let mut all = Machines::start(3)?;
+    let port = all.sql[0].port;
+    sql(port, "CREATE DATABASE sbtest; CREATE TABLE sbtest.held (id INT PRIMARY KEY) SELECT 1 AS id")?;
+    let mut holder = rutile_tests::process::connect(port, "sbtest").await?;
+    holder.query_drop("BEGIN; SELECT * FROM held FOR UPDATE").await?;
+    // Rows so many that no two transactions deadlock; any error ends it.
+    let sysbench = format!(
+        "sysbench oltp_read_write --mysql-host=127.0.0.1 --mysql-port={port} --mysql-user=root --rand-type=uniform --table-size=20000 --mysql-ignore-errors=1"
+    );
+    all.shell.run(&format!("{sysbench} prepare"))?;
+    let mut load = all
+        .shell
+        .aside(&format!("{sysbench} --threads=4 --time=600 --report-interval=1 run >load.log 2>&1"))?;
+    for n in 0..3 {
+        for process in
+            [&mut all.pd[n], &mut all.kv[n]].into_iter().chain(all.sql.get_mut(n).filter(|_| n > 0))
+        {
+            all.shell.wait("sleep 1; tail -n 1 load.log | grep 'tps: [1-9]' || ! cat load.log")?;
+            process.stop()?;
+            process.restart()?;
+        }
+        has(&all.kv[n].log(), "leaders are handed over left=0")?;
+        refused(sql(port, "SELECT * FROM sbtest.held FOR UPDATE NOWAIT"), "3572")?;
+    }
+    holder.query_drop("DELETE FROM held; COMMIT").await?;
+    ensure!(load.0.try_wait()?.is_none(), "{}", all.shell.run("cat load.log")?);
+    Ok(())
+}
+
+/// Starts a lost machine's placement driver anew.
+fn replace_driver(all: &mut Machines, n: usize) -> Result<()> {
+    all.shell.run(&format!("rm -rf pd{n}"))?;
+    all.pd[n].args.push("--replace".to_owned());
+    all.pd[n].restart()?;
+    until("it has the state", || Ok(all.pd[n].log().contains("took a snapshot")))
+}
+
+#[test]
+fn all_placement_drivers_are_replaced_in_turn() -> Result<()> {
+    let mut all = Machines::start(3)?;
+    sql(all.sql[0].port, "CREATE DATABASE d; CREATE TABLE d.t (n INT)")?;
+    for n in 0..3 {
+        all.pd[n].kill();
+        all.shell.run(&format!("rm -rf pd{n}"))?;
+        ensure!(all.pd[n].restart().is_err(), "a member comes back without its votes");
+        // At another address.
+        let ([old, ..], [new]) = (all.other_ports[n], ports::free()?);
+        for arg in all.pd[n..].iter_mut().flat_map(|member| &mut member.args) {
+            *arg = arg.replace(&format!(":{old}"), &format!(":{new}"));
+        }
+        replace_driver(&mut all, n)?;
+        sql(all.sql[0].port, "INSERT INTO d.t VALUES (1)")?;
+    }
+    all.pd.iter_mut().try_for_each(|member| member.restart())?;
+    until("it serves", || Ok(sql(all.sql[0].port, "SELECT COUNT(*) FROM d.t")? == "3"))
+}
+
+#[test]
+fn one_machine_of_three_is_enough_to_recover() -> Result<()> {
+    let mut all = Machines::start(3)?;
+    let port = all.sql[0].port;
+    // So that the survivor has taken part in every write.
+    all.kv[2].kill();
+    sql(port, &format!("source {}", source("tests/releases/shop.sql").display()))?;
+    let recover = "rutile recover --pd-dir pd0 --kv-dir kv0";
+    refused(all.shell.run(recover), "stop it first")?;
+    all.pd.iter_mut().chain(&mut all.kv).chain(&mut all.sql).for_each(|process| process.kill());
+    all.shell.run(recover)?;
+    for process in [&mut all.pd[0], &mut all.kv[0], &mut all.sql[0]] {
+        process.restart()?;
+    }
+    ensure!(
+        sql(
+            port,
+            "USE shop; ADMIN CHECK TABLE item, note, sale; DELETE FROM item LIMIT 100; SELECT COUNT(*) FROM item"
+        )? == "2000"
+    );
+    ensure!(
+        all.pd[1].restart().is_err() && all.kv[1].restart().is_err(),
+        "those who were given up come back"
+    );
+    for n in 1..3 {
+        replace_driver(&mut all, n)?;
+        all.shell.run(&format!("rm -rf kv{n}"))?;
+        all.kv[n].restart()?;
+    }
+    all.wait_for_replicas()?;
+    all.pd[0].kill();
+    all.kv[0].kill();
+    until("the new ones serve", || Ok(sql(port, "SELECT COUNT(*) FROM shop.item")? == "2000"))?;
+    refused(all.admin("doctor"), "does not answer")
+}
+
+#[test]
+fn data_and_backups_of_past_releases_open() -> Result<()> {
+    let archives = Shell::new()?.run(&format!("ls {}/*.tar.xz", source("tests/releases").display()))?;
+    for archive in archives.lines() {
+        let (shell, [port]) = (Shell::new()?, ports::free()?);
+        shell.run(&format!("tar xf {archive}"))?;
+        let _db = start(
+            &shell,
+            "db",
+            port,
+            &format!(
+                "playground --data-dir {} --sql-port {port} --pd-port 0 --kv-port 0 --status-port 0",
+                shell.path("data")
+            ),
+        )?;
+        let rows =
+            "SET NAMES utf8mb4; TABLE item ORDER BY id; TABLE note ORDER BY item; TABLE sale ORDER BY item";
+        let compare = format!(
+            "mysql --no-defaults -h127.0.0.1 -P{port} -uclerk -pclerk shop -Ne '{rows}' | sha256sum | cmp - rows.sha256"
+        );
+        shell.run(&compare)?;
+        sql(port, "USE shop; INSERT INTO item (name) VALUES ('new'); ADMIN CHECK TABLE item, note, sale")?;
+        if shell.dir().join("backup").exists() {
+            sql(
+                port,
+                &format!(
+                    "DROP DATABASE shop; RESTORE DATABASE shop FROM 'file://{}' ENCRYPTION_PASSWORD = 'old'",
+                    shell.path("backup")
+                ),
+            )?;
+            shell.run(&compare)?;
+        }
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn the_clusters_release_is_that_of_its_oldest_store_and_never_goes_back() -> Result<()> {
+    let cluster = Cluster::start()?;
+    let mut pd = PdClient::connect(format!("http://127.0.0.1:{}", cluster.pd.port)).await?;
+    let cluster_id = pd
+        .get_members(GetMembersRequest::default())
+        .await?
+        .into_inner()
+        .header
+        .unwrap_or_default()
+        .cluster_id;
+    let header = || Some(RequestHeader { cluster_id, ..Default::default() });
+    let store = |id, version: &str| {
+        Some(Store {
+            id,
+            address: format!("127.0.0.1:{id}"),
+            version: version.to_owned(),
+            ..Default::default()
+        })
+    };
+    let peers = vec![metapb::Peer { id: 4, store_id: 1, ..Default::default() }];
+    let region =
+        Some(metapb::Region { id: 3, region_epoch: Some(Default::default()), peers, ..Default::default() });
+    pd.bootstrap(BootstrapRequest { header: header(), store: store(1, "0.1.0"), region }).await?;
+    let (new, reached) = (Release::own().store_version(), Release::own().series().to_string());
+    for (id, version, is_taken, release) in [
+        (2, &*new, true, "0.1.0"),
+        (2, "0.1.0", true, "0.1.0"),
+        (2, &new, true, "0.1.0"),
+        (1, &new, true, &reached),
+        (1, "0.1.0", false, &reached),
+    ] {
+        let answer =
+            pd.put_store(PutStoreRequest { header: header(), store: store(id, version) }).await?.into_inner();
+        ensure!(answer.header.unwrap_or_default().error.is_none() == is_taken);
+        ensure!(pd.get_members(GetMembersRequest::default()).await?.into_inner().cluster_release == release);
+    }
+    Ok(())
+}

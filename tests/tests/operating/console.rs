@@ -1,0 +1,20 @@
+//! The console in a real browser. `CONSOLE_PICTURES=folder` keeps pictures of it, after `CONSOLE_SECONDS` of work.
+
+use anyhow::Result;
+use rutile_tests::tools;
+
+use crate::machines::{Machines, source};
+
+#[test]
+fn shows_what_happens_on_all_servers() -> Result<()> {
+    if !tools::have("chromium") {
+        return Ok(());
+    }
+    let mut all = Machines::start(3)?;
+    let (script, sql, console) =
+        (source("tests/clients/python/console.py"), all.sql[0].port, all.other_ports[1][2]);
+    println!("{}", all.shell.run(&format!("python -B {} work {sql} {console}", script.display()))?);
+    all.sql.iter_mut().try_for_each(|server| server.restart())?;
+    all.kv[2].kill();
+    all.shell.run(&format!("python -B {} afterwards {sql} {console}", script.display())).map(drop)
+}

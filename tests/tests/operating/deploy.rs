@@ -1,0 +1,43 @@
+//! What is in `deploy/`.
+
+use anyhow::{Result, ensure};
+
+use crate::machines::{Machines, Shell, has, refused, source, sql};
+
+#[test]
+fn kubernetes_and_the_binary_understand_the_manifests() -> Result<()> {
+    let (shell, file) = (Shell::new()?, source("deploy/kubernetes.yaml"));
+    let validate = |edit: &str| {
+        shell
+            .run(&format!("sed '{edit}' {} >all.yaml; kubernetes-validate --strict all.yaml", file.display()))
+    };
+    refused(validate("s/readinessProbe/readyProbe/"), "readyProbe")?;
+    has(&validate("")?, "poddisruptionbudget")?;
+    let pods = "(d['spec']['template']['spec'] for d in yaml.safe_load_all(open('all.yaml')) if 'template' in d['spec'])";
+    let lines = shell.run(&format!(
+        "python -c \"import yaml; [print(*pod['containers'][0]['args']) for pod in {pods}]\""
+    ))?;
+    ensure!(lines.lines().count() == 3);
+    lines.lines().try_for_each(|line| {
+        shell.run(&format!("rutile {} --print-config", line.replace("$(POD)", "pd-0"))).map(drop)
+    })
+}
+
+#[test]
+fn dashboard_and_alerts_name_metrics_that_there_are() -> Result<()> {
+    let all = Machines::start(1)?;
+    sql(all.sql[0].port, "CREATE DATABASE d")?;
+    let ports =
+        [all.pd[0].port, all.other_ports[0][1], all.other_ports[0][2]].map(|port| port.to_string()).join(",");
+    let served = all
+        .shell
+        .run(&format!("curl -fsS --cacert authority/ca.crt https://127.0.0.1:{{{ports}}}/metrics"))?;
+    serde_json::from_slice::<serde_json::Value>(&std::fs::read(source("deploy/grafana.json"))?)?;
+    let named = all.shell.run(&format!(
+        "cd {}; grep -oh 'rutile_[a-z_]*' grafana.json alerts.yaml",
+        source("deploy").display()
+    ))?;
+    let missing: Vec<&str> = named.lines().filter(|name| !served.contains(name)).collect();
+    ensure!(missing.is_empty(), "{missing:?}");
+    Ok(())
+}

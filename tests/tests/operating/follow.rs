@@ -1,0 +1,71 @@
+//! Moving in from a running MariaDB, and from a MySQL given as `MYSQL_PEER=127.0.0.1:port`.
+
+use anyhow::{Result, ensure};
+use rutile_tests::cluster::until;
+use rutile_tests::ports;
+use rutile_tests::process::Playground;
+
+use crate::machines::{Aside, Shell, has, source, sql};
+
+fn moves_in(shell: &Shell, from: u16) -> Result<()> {
+    let mut db = Playground::start()?;
+    let (to, script) = (db.ports.sql, std::fs::read_to_string(source("tests/clients/sql/moving.sql"))?);
+    let [tables, rows, changes] = script.split("-- part\n").collect::<Vec<_>>()[..] else {
+        anyhow::bail!("three parts")
+    };
+    sql(from, &format!("{tables}{rows}"))?;
+    let sysbench = format!(
+        "sysbench oltp_write_only --mysql-host=127.0.0.1 --mysql-port={from} --mysql-user=root --mysql-db=moving --table-size=2000"
+    );
+    shell.run(&format!("{sysbench} prepare"))?;
+    let load = shell.aside(&format!("{sysbench} --threads=2 --rate=10 --time=600 run >/dev/null"))?;
+    let follow = |until: &str| -> Result<Aside> {
+        shell.run("rm -f follow.log")?;
+        let following = shell.aside(&format!(
+            "rutile import --follow mysql://root@127.0.0.1:{from}/moving --server 127.0.0.1:{to} 2>follow.log"
+        ))?;
+        shell.wait("grep -E 'checksums|^rutile: ' follow.log || ! cat follow.log")?;
+        has(&shell.run("cat follow.log")?, until).map(|()| following)
+    };
+    let switch = |mut following: Aside| -> Result<(bool, String)> {
+        shell.run(&format!("kill -INT {}", following.0.id()))?;
+        Ok((following.0.wait()?.success(), shell.run("cat follow.log")?))
+    };
+    drop(follow("checksums agree")?);
+    sql(from, &format!("{rows}{changes}"))?;
+    let following = follow("checksums agree")?;
+    db.stop()?;
+    db.spawn()?;
+    sql(from, "INSERT INTO moving.parent VALUES (99)")?;
+    until("it goes on", || Ok(sql(to, "SELECT MAX(id) FROM moving.parent")? == "99"))?;
+    drop(load);
+    let (is_well, said) = switch(following)?;
+    ensure!(is_well && said.contains("applications may use"), "{said}");
+    let all =
+        "USE moving; SELECT * FROM sbtest1 ORDER BY id; SELECT * FROM child ORDER BY 1; SELECT * FROM seen";
+    ensure!(sql(from, all)? == sql(to, all)?);
+
+    sql(to, "UPDATE moving.sbtest1 SET k = k + 1 LIMIT 1")?;
+    ensure!(!switch(follow("DIFFER: moving.sbtest1")?)?.0);
+    sql(from, "DROP DATABASE moving").map(drop)
+}
+
+#[test]
+fn from_mariadb() -> Result<()> {
+    let (shell, [port]) = (Shell::new()?, ports::free()?);
+    let common = "--no-defaults --user=$(id -un) --datadir=$PWD/maria --innodb-log-file-size=8M";
+    shell.run(&format!("mariadb-install-db {common} --auth-root-authentication-method=normal"))?;
+    let _server = shell.aside(&format!("mariadbd {common} --socket=$PWD/sock --bind-address=127.0.0.1 --port={port} --log-bin=log --binlog-format=ROW 2>maria.log"))?;
+    until("MariaDB is there", || sql(port, "DO 1").map(|_| true))?;
+    moves_in(&shell, port)
+}
+
+#[test]
+fn from_mysql() -> Result<()> {
+    let Some(port) = std::env::var("MYSQL_PEER").ok().and_then(|peer| peer.rsplit(':').next()?.parse().ok())
+    else {
+        eprintln!("SKIPPED: give a MySQL server as MYSQL_PEER=127.0.0.1:port");
+        return Ok(());
+    };
+    moves_in(&Shell::new()?, port)
+}

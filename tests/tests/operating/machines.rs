@@ -1,0 +1,195 @@
+//! Machines with a placement driver, a store and a SQL server each, all with certificates; and a shell to work with them.
+
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+
+use anyhow::{Result, bail, ensure};
+use rutile_tests::cluster::{Process, until};
+use rutile_tests::{ports, process, tools};
+
+/// A folder, and `rutile` on the PATH.
+pub struct Shell(tempfile::TempDir);
+
+/// A command that runs aside; killed when dropped.
+pub struct Aside(pub Child);
+
+impl Drop for Aside {
+    fn drop(&mut self) {
+        self.0.kill().ok();
+        self.0.wait().ok();
+    }
+}
+
+impl Shell {
+    pub fn new() -> Result<Shell> {
+        Ok(Shell(tempfile::tempdir()?))
+    }
+
+    pub fn dir(&self) -> &Path {
+        self.0.path()
+    }
+
+    pub fn path(&self, name: &str) -> String {
+        self.dir().join(name).display().to_string()
+    }
+
+    fn command(&self, line: &str) -> Result<Command> {
+        let ours = [process::binary()?, tools::python()]
+            .map(|program| program.with_file_name("").display().to_string());
+        let mut command = Command::new("bash");
+        command.args(["-eo", "pipefail", "-c", line]).current_dir(self.dir()).stdin(Stdio::null());
+        command
+            .env("PATH", format!("{}:{}:/usr/sbin", ours.join(":"), std::env::var("PATH")?))
+            .env("NO_PROXY", "127.0.0.1,localhost");
+        Ok(command)
+    }
+
+    /// What it prints; a failure is an error.
+    pub fn run(&self, line: &str) -> Result<String> {
+        Ok(tools::run(&mut self.command(line)?)?.trim_end().to_owned())
+    }
+
+    pub fn aside(&self, line: &str) -> Result<Aside> {
+        Ok(Aside(self.command(&format!("exec {line}"))?.spawn()?))
+    }
+
+    /// Waits until a command succeeds.
+    pub fn wait(&self, line: &str) -> Result<()> {
+        until(line, || self.run(&format!("sleep 0.1; {line}")).map(|_| true))
+    }
+}
+
+pub fn source(name: &str) -> PathBuf {
+    tools::clients_dir().join("../..").join(name)
+}
+
+/// What the `mysql` client prints.
+pub fn sql(port: u16, statements: &str) -> Result<String> {
+    let options = [
+        "--no-defaults",
+        "-h127.0.0.1",
+        "-uroot",
+        "-N",
+        "--show-warnings",
+        "--default-character-set=utf8mb4",
+        &format!("-P{port}"),
+    ];
+    Ok(tools::run(Command::new("mysql").args(options).args(["-e", statements]))?.trim_end().to_owned())
+}
+
+/// Something must fail, and print these words.
+pub fn refused(done: Result<String>, words: &str) -> Result<()> {
+    match done {
+        Ok(printed) => bail!("not refused with \"{words}\": {printed}"),
+        Err(error) => {
+            let all = format!("{error:#}");
+            has(all.split_once(" ended with ").map_or(&all, |(_, printed)| printed), words)
+        }
+    }
+}
+
+pub fn has(text: &str, words: &str) -> Result<()> {
+    ensure!(text.contains(words), "no \"{words}\" in: {text}");
+    Ok(())
+}
+
+/// `id` from 1 to `count`.
+pub fn numbers(count: u32) -> String {
+    let hundreds = "WITH RECURSIVE r AS (SELECT 0 AS n UNION ALL SELECT n + 1 FROM r WHERE n < 499)";
+    format!(
+        "({hundreds} SELECT a.n * 500 + b.n + 1 AS id FROM r a, r b WHERE a.n <= {count} / 500 AND a.n * 500 + b.n < {count}) numbers"
+    )
+}
+
+/// A process of `rutile` with a line of arguments.
+pub fn start(shell: &Shell, name: &str, port: u16, line: &str) -> Result<Process> {
+    Process::start(shell.dir(), name, port, line.split_whitespace().map(str::to_owned).collect())
+}
+
+pub struct Machines {
+    pub pd: Vec<Process>,
+    pub kv: Vec<Process>,
+    pub sql: Vec<Process>,
+    /// Of each machine: between placement drivers, the store's status, the console.
+    pub other_ports: Vec<[u16; 3]>,
+    /// As `--pd` takes them.
+    pub drivers: String,
+    /// Has the folders `authority`, `node`, `admin` and `client`.
+    pub shell: Shell,
+}
+
+impl Machines {
+    /// Garbage is collected within seconds.
+    pub fn start(count: usize) -> Result<Machines> {
+        let shell = Shell::new()?;
+        shell.run("rutile cert ca; rutile cert node node 127.0.0.1; rutile cert admin admin; rutile cert client client")?;
+        let store = "[gc]\npoll-interval = '500ms'\n[raft]\nstore-heartbeat-interval = '500ms'\nregion-heartbeat-interval = '1s'";
+        std::fs::write(shell.path("kv.toml"), store)?;
+        std::fs::write(shell.path("sql.toml"), "gc_life_time_seconds = 8")?;
+        let ports: Vec<[u16; 6]> = (0..count).map(|_| ports::free()).collect::<Result<_, _>>()?;
+        let list = |each: &dyn Fn(usize) -> String| (0..count).map(each).collect::<Vec<_>>().join(",");
+        let (drivers, members) = (
+            list(&|n| format!("127.0.0.1:{}", ports[n][0])),
+            list(&|n| format!("pd{n}=https://127.0.0.1:{}", ports[n][3])),
+        );
+        let dir = shell.dir().display();
+        let role = |role: &str,
+                    at: usize,
+                    flags: &dyn Fn(usize, u16, u16) -> String|
+         -> Result<Vec<Process>> {
+            (0..count)
+                .map(|n| {
+                    start(
+                        &shell,
+                        &format!("{role}{n}"),
+                        ports[n][at],
+                        &format!("{role} --certs {dir}/node {}", flags(n, ports[n][at], ports[n][at + 3])),
+                    )
+                })
+                .collect()
+        };
+        let addresses =
+            |port, status| format!("--addr 127.0.0.1:{port} --status-addr 127.0.0.1:{status} --pd {drivers}");
+        let pd = role("pd", 0, &|n, port, peer| {
+            format!(
+                "--name pd{n} --data-dir {dir}/pd{n} --client-addr 127.0.0.1:{port} --peer-addr 127.0.0.1:{peer} --initial-cluster {members}"
+            )
+        })?;
+        let kv = role("kv", 1, &|n, port, status| {
+            format!("--config {dir}/kv.toml --data-dir {dir}/kv{n} {}", addresses(port, status))
+        })?;
+        let sql = role("sql", 2, &|_, port, status| {
+            format!("--config {dir}/sql.toml {}", addresses(port, status))
+        })?;
+        let machines = Machines {
+            pd,
+            kv,
+            sql,
+            other_ports: ports.iter().map(|all| [all[3], all[4], all[5]]).collect(),
+            drivers,
+            shell,
+        };
+        machines.wait_for_replicas()?;
+        Ok(machines)
+    }
+
+    /// A command of an administrator.
+    pub fn admin(&self, command: &str) -> Result<String> {
+        self.shell.run(&format!("rutile {command} --certs admin --pd {}", self.drivers))
+    }
+
+    pub fn wait_for_replicas(&self) -> Result<()> {
+        let is_whole = |line: &str| {
+            line.matches('@').count() == self.kv.len() + 1
+                && !line.contains("learner")
+                && !line.contains("joint")
+        };
+        until("every region has its replicas", || {
+            Ok(self.admin("ctl regions")?.lines().skip(1).all(is_whole))
+        })
+    }
+
+    pub fn processes(&self) -> impl Iterator<Item = &Process> {
+        self.pd.iter().chain(&self.kv).chain(&self.sql)
+    }
+}

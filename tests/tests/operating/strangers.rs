@@ -1,0 +1,63 @@
+//! Nonsense at every port: no crash, no growth, no entry. `PORT_FUZZ_SECONDS` says for how long.
+
+use anyhow::{Context, Result, ensure};
+use rutile_tests::cluster::until;
+
+use crate::machines::{Machines, source, sql};
+
+/// For what a cluster at rest keeps in its memtables within an hour.
+const GROWTH_KB_MAX: u64 = 64 << 10;
+const MORE_FILES_MAX: u64 = 30;
+
+/// Memory of its own in KB, and open files.
+fn size(pid: u32) -> Result<(u64, u64)> {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
+    let kb = status
+        .lines()
+        .find_map(|line| line.strip_prefix("RssAnon:")?.trim_end_matches("kB").trim().parse().ok());
+    Ok((kb.context("it has ended")?, std::fs::read_dir(format!("/proc/{pid}/fd"))?.count() as u64))
+}
+
+#[test]
+fn nonsense_at_every_port_does_no_harm() -> Result<()> {
+    let seconds: u64 = std::env::var("PORT_FUZZ_SECONDS").map_or(Ok(20), |seconds| seconds.parse())?;
+    let all = Machines::start(3)?;
+    let (mysql, [peer, status, console]) = (all.sql[0].port, all.other_ports[0]);
+    sql(
+        mysql,
+        "CREATE DATABASE kept; CREATE TABLE kept.t AS SELECT 42 AS n; ALTER USER root IDENTIFIED BY 'not guessed'",
+    )?;
+    all.shell.run("rutile cert ca other; rutile cert node foreign 127.0.0.1 --ca other")?;
+    let (script, ports) = (
+        source("tests/clients/python/strangers.py"),
+        format!("{mysql} {} {peer} {} {status} {console}", all.pd[0].port, all.kv[0].port),
+    );
+    let talk = |seconds| all.shell.run(&format!("python -B {} {seconds} {ports}", script.display()));
+    println!("{}", talk(seconds / 10)?);
+    let talked_to = [&all.pd[0], &all.kv[0], &all.sql[0]];
+    let before = talked_to.map(|process| size(process.pid()));
+    println!("{}", talk(seconds - seconds / 10)?);
+    for (process, before) in talked_to.into_iter().zip(before) {
+        let (kb, files) = before?;
+        println!("{}: KB and files {:?}, then {:?}", process.name, (kb, files), size(process.pid())?);
+        until("it has not grown", || {
+            size(process.pid()).map(|now| now.0 < kb + GROWTH_KB_MAX && now.1 < files + MORE_FILES_MAX)
+        })?;
+        ensure!(!process.log().contains("panicked"), "{}", all.shell.run("grep -A3 -m3 panicked *.log")?);
+    }
+    ensure!(
+        all.sql[0]
+            .log()
+            .lines()
+            .filter(|line| line.contains("login") && line.contains("\"error\":0"))
+            .count()
+            == 1,
+        "somebody has logged in"
+    );
+    ensure!(
+        all.shell.run(&format!(
+            "mysql --no-defaults -h127.0.0.1 -P{mysql} -uroot -p'not guessed' -Ne 'TABLE kept.t'"
+        ))? == "42"
+    );
+    all.wait_for_replicas()
+}
