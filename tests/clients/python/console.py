@@ -66,7 +66,8 @@ def shop():
     for price in range(5):
         db.execute("SELECT * FROM item WHERE price = %s", price)
     db.execute("ALTER TABLE item ADD INDEX (price)")
-    seconds, begun = int(os.environ.get("CONSOLE_SECONDS", 3)), time.monotonic()
+    # Several slots of the history: in the first one, the keys of the import crowd these out of the sample.
+    seconds, begun = int(os.environ.get("CONSOLE_SECONDS", 45)), time.monotonic()
     while (part := (time.monotonic() - begun) / seconds) < 1:
         item = 14242 if part > 0.3 and random.random() < 0.7 else random.randrange(20000)
         db.execute("SELECT * FROM item WHERE price = %s", random.randrange(5000))
