@@ -251,3 +251,20 @@ async fn pessimistic_locks_expire() {
     }
     playground.shutdown().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_scan_that_is_interrupted_at_a_lock_loses_nothing() {
+    let playground = playground(|_| ()).await;
+    let client = playground.client();
+    let keys: Vec<Bytes> = (0..4).map(|i| key("scan", i)).collect();
+    write(&client, optimistic(), &keys, "old").await.unwrap();
+    // The last key is never prewritten: readers wait until the lock expires.
+    Vanishing::begin(&playground, &keys[2..], true).await.prewrite_all(&keys[2..3]).await;
+    let snapshot = client.snapshot(client.timestamp().await.unwrap());
+    let mut scanner = snapshot.scan(KeyRange::prefix(b"scan"), Default::default());
+    let first = tokio::time::timeout(Duration::from_millis(TTL_MS / 4), scanner.next_page()).await;
+    let mut pairs = first.ok().and_then(Result::unwrap).unwrap_or_default();
+    pairs.extend(scanner.collect().await.unwrap());
+    assert_eq!(pairs.into_iter().map(|pair| pair.key).collect::<Vec<_>>(), keys);
+    playground.stop().await.unwrap();
+}

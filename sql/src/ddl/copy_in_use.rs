@@ -13,8 +13,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use futures::{StreamExt, TryStreamExt};
 use rutile_client::{Client, KeyRange, KvPair, ScanOptions, Snapshot, Timestamp, TxnMode, TxnOptions};
 
 use crate::bulk::blocking;
@@ -188,13 +188,13 @@ impl Follower {
         let is_divided = self.copy.old.partitioning.is_some() || self.copy.new.partitioning.is_some();
         let in_order = !is_divided && keeps_keys(&self.copy);
         let mut files = Files::new(self.at.ts(), common_len(&self.copy.new), in_order, ctx);
-        let mut pages = self.at.scan(piece.clone(), ScanOptions::default());
+        let mut pages = self.at.scan(piece.clone(), ScanOptions::default()).into_pages().boxed();
         let mut working = FuturesUnordered::new();
         let mut at_end = false;
         while !at_end || !working.is_empty() {
             ctx.check_cancelled()?;
             let done: Option<Page> = tokio::select! {
-                page = pages.next_page(), if !at_end && working.len() <= threads => {
+                page = pages.try_next(), if !at_end && working.len() <= threads => {
                     match page? {
                         Some(page) => {
                             let copy = self.copy.clone();

@@ -4,6 +4,7 @@ use std::cmp::Ordering;
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use futures::{Stream, stream};
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::ScanRequest;
 use rutile_proto::{codec, kvrpcpb};
@@ -24,7 +25,7 @@ const PAGE_MAX: usize = 4096;
 type OwnWrite = (Bytes, Option<Bytes>);
 
 /// Reads a range page by page, in key order (descending when reversed), merged with a transaction's own writes where it
-/// was made by one. Not cancel-safe: a dropped `next_page` may lose a page.
+/// was made by one. Cancel-safe: the page of a dropped `next_page` is read again.
 pub struct Scanner {
     snapshot: Snapshot,
     /// What is left of the range in the store.
@@ -80,6 +81,13 @@ impl Scanner {
             }
         }
         Ok(None)
+    }
+
+    /// The pages as a stream, which keeps a request under way while its reader does something else.
+    pub fn into_pages(self) -> impl Stream<Item = Result<Vec<KvPair>>> {
+        stream::try_unfold(self, |mut scanner| async move {
+            Ok(scanner.next_page().await?.map(|page| (page, scanner)))
+        })
     }
 
     /// Everything that is left.
@@ -163,16 +171,18 @@ impl Scanner {
             }
             let whole = answer.pairs.len() < wanted && !answer.cut_short;
             let (pairs, locks) = split_locked(answer.pairs, self.snapshot.ts())?;
-            if locks.is_empty() && whole {
-                self.leave_region(&region)?;
-            } else if let Some(last) = pairs.last() {
-                self.move_past(&last.key);
-            }
+            let whole = whole && locks.is_empty();
             if !locks.is_empty() {
                 self.snapshot.on_locks(locks, &mut backoff).await?;
                 if pairs.is_empty() {
                     continue;
                 }
+            }
+            // Nothing is awaited between moving on and handing the pairs over.
+            if whole {
+                self.leave_region(&region)?;
+            } else if let Some(last) = pairs.last() {
+                self.move_past(&last.key);
             }
             return Ok(pairs);
         }
