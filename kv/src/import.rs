@@ -66,8 +66,8 @@ impl Importer {
         Ok(metas)
     }
 
-    /// Has written files taken in by all peers of their region. Says whether there were other keys within their ranges.
-    pub async fn ingest(&self, ctx: &kvrpcpb::Context, files: Vec<SstMeta>) -> RegionResult<bool> {
+    /// Has written files taken in by all peers of their region.
+    pub async fn ingest(&self, ctx: &kvrpcpb::Context, files: Vec<SstMeta>) -> RegionResult<()> {
         self.raft.ingest(ctx, files).await
     }
 }
@@ -96,18 +96,25 @@ impl Files<'_> {
                 codec::encode_u64_desc(&mut data_key, ts.0);
                 let is_short = value.len() <= SHORT_VALUE_LEN_MAX;
                 if !is_short {
-                    self.put(0, &key, &data_key, &value)?;
+                    self.put(0, ts, &key, &data_key, &value)?;
                 }
                 record.clear();
                 encode_put(&mut record, ts, is_short.then_some(&value[..]));
-                self.put(1, &key, &data_key, &record)?;
+                self.put(1, ts, &key, &data_key, &record)?;
             }
             background::rest();
         }
         Ok(())
     }
 
-    fn put(&mut self, family: usize, key: &Bytes, data_key: &[u8], value: &[u8]) -> Result<(), String> {
+    fn put(
+        &mut self,
+        family: usize,
+        ts: Timestamp,
+        key: &Bytes,
+        data_key: &[u8],
+        value: &[u8],
+    ) -> Result<(), String> {
         if self.open[family].is_none() {
             let (cf, options) = &self.options[family];
             let unique = NEXT.fetch_add(1, Ordering::Relaxed);
@@ -115,11 +122,12 @@ impl Files<'_> {
             let writer = SstWriter::create(options, &temporary).map_err(|e| e.to_string())?;
             let range = Some(Range { start: key.clone(), end: Bytes::new() });
             let meta = SstMeta { cf_name: cf.name().to_owned(), range, ..self.meta.clone() };
-            let meta = SstMeta { total_kvs: 0, total_bytes: 0, ..meta };
+            let meta = SstMeta { total_kvs: 0, total_bytes: 0, commit_ts: ts.0, ..meta };
             self.open[family] = Some(File { writer, temporary, meta });
         }
         let Some(file) = &mut self.open[family] else { return Ok(()) };
         file.writer.put(data_key, value).map_err(|e| e.to_string())?;
+        file.meta.commit_ts = file.meta.commit_ts.min(ts.0);
         file.meta.total_kvs += 1;
         file.meta.total_bytes += (data_key.len() + value.len()) as u64;
         if let Some(range) = &mut file.meta.range {

@@ -37,10 +37,9 @@ impl Client {
         taken.map_err(|error| Error::Pd(error.message))
     }
 
-    /// Commits pairs, whose keys ascend, at `ts`. They become visible region by region. Says whether there were other keys among
-    /// them. An error may leave some of them: the call can be repeated. At low priority the stores give way to what clients wait for.
-    pub async fn ingest(&self, ts: Timestamp, pairs: Vec<KvPair>, priority: CommandPri) -> Result<bool> {
-        let mut overlapped = false;
+    /// Commits pairs, whose keys ascend, at `ts`. They become visible region by region.
+    /// An error may leave some of them: the call can be repeated. At low priority the stores give way to what clients wait for.
+    pub async fn ingest(&self, ts: Timestamp, pairs: Vec<KvPair>, priority: CommandPri) -> Result<()> {
         let mut left = &pairs[..];
         let mut backoff = Backoff::new(Backoff::WRITE_MS);
         let mut written: Option<Written> = None;
@@ -70,9 +69,11 @@ impl Client {
                 return Err(Error::Protocol(format!("region {} has a peer without a store", region.id())));
             };
             match self.core.cluster.transport().ingest(store, request).await {
+                Ok(answer) if !answer.refusal.is_empty() => {
+                    return Err(Error::Store { store, message: answer.refusal });
+                }
                 Ok(answer) => match answer.error {
                     None => {
-                        overlapped |= answer.overlapped;
                         left = &left[count..];
                         backoff = Backoff::new(Backoff::WRITE_MS);
                     }
@@ -88,7 +89,7 @@ impl Client {
                 }
             }
         }
-        Ok(overlapped)
+        Ok(())
     }
 
     /// Has the stores of all peers write pairs of one region. `None`: too few of them could, look the region up again.

@@ -13,8 +13,7 @@ use crate::engine::{EngineSnapshot, GarbageRule};
 
 /// Gets all resulting regions in key order.
 pub(crate) type AdminCallback = Box<dyn FnOnce(RegionResult<Vec<metapb::Region>>) + Send>;
-/// Called once table files are taken in; gets whether there were other keys within their ranges.
-pub(crate) type IngestCallback = Box<dyn FnOnce(RegionResult<bool>) + Send>;
+
 /// Called when the peer may be read: leadership confirmed and everything up to then applied.
 pub(crate) type ReadCallback = Box<dyn FnOnce(Result<(), errorpb::Error>) + Send>;
 

@@ -201,9 +201,9 @@ impl RaftStore {
         regions.into_iter().next().ok_or_else(|| region_error::other("no region"))
     }
 
-    /// Has table files taken into a region by all its peers, each its store's copy. Says whether there were other keys within
-    /// their ranges. Files of another epoch are refused: the region may have other bounds now.
-    pub async fn ingest(&self, ctx: &kvrpcpb::Context, files: Vec<SstMeta>) -> RegionResult<bool> {
+    /// Has table files taken into a region by all its peers, each its store's copy.
+    /// Files of another epoch are refused: the region may have other bounds now.
+    pub async fn ingest(&self, ctx: &kvrpcpb::Context, files: Vec<SstMeta>) -> RegionResult<()> {
         let published = self.checked_leader(ctx)?;
         if !self.ctx.has_room(false) {
             return Err(region_error::disk_full(self.ctx.store_id));

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rutile_expr::background;
+use rutile_proto::ids::Timestamp;
 use rutile_proto::import_sstpb::{IngestResponse, MultiIngestRequest, SstMeta, WriteBatch, WriteResponse};
 use rutile_proto::kvrpcpb::*;
 use rutile_proto::{coprocessor, errorpb, key};
@@ -315,14 +316,20 @@ impl Service {
 
     /// Has all peers of a region take in table files that their stores have.
     pub async fn ingest(&self, req: MultiIngestRequest) -> IngestResponse {
+        // Deletions above their pairs may be forgotten by now.
+        let earliest = req.ssts.iter().map(|file| file.commit_ts).filter(|ts| *ts > 0).min();
+        if let Some(ts) = earliest
+            && let Err(error) = self.0.scheduler.check_safe_point(Timestamp(ts))
+        {
+            let refusal = error.to_string();
+            let error = Some(errorpb::Error { message: refusal.clone(), ..Default::default() });
+            return IngestResponse { error, refusal, ..Default::default() };
+        }
         let done = match &self.0.importer {
             Some(importer) => importer.ingest(&req.context.unwrap_or_default(), req.ssts).await,
             None => Err(errorpb::Error { message: "this store takes no files".into(), ..Default::default() }),
         };
-        match done {
-            Ok(overlapped) => IngestResponse { overlapped, error: None },
-            Err(error) => IngestResponse { error: Some(error), ..Default::default() },
-        }
+        IngestResponse { error: done.err(), overlapped: true, ..Default::default() }
     }
 
     /// Coprocessor plug-ins are not supported.

@@ -49,7 +49,7 @@ async fn ingest(
     store: &TestStore,
     region: &metapb::Region,
     files: Vec<SstMeta>,
-) -> Result<bool, errorpb::Error> {
+) -> Result<(), errorpb::Error> {
     let ctx = store.store.context_of(region);
     Importer::new(store.store.clone()).ingest(&ctx, files).await
 }
@@ -83,7 +83,7 @@ async fn files_outlive_a_crash_before_the_flush() {
     assert_eq!(files.iter().map(|file| file.total_kvs).collect::<Vec<_>>(), [143, 1000]);
     // Nobody asks for these.
     write(&store, &region, 2, 0..10);
-    assert!(!ingest(&store, &region, files.clone()).await.unwrap());
+    ingest(&store, &region, files.clone()).await.unwrap();
     store.put(b"after", b"3").await;
     assert!((0..1000).all(|i| has(&store, i)));
     assert_eq!(files_of(&config), 4);
@@ -96,7 +96,7 @@ async fn files_outlive_a_crash_before_the_flush() {
     assert_eq!(store.get(b"memory").await.as_deref(), Some(&b"2"[..]));
     assert_eq!(files_of(&config), 2, "those that the log names are kept, the others are not");
     // Once more is no harm.
-    assert!(ingest(&store, &region, files).await.unwrap());
+    ingest(&store, &region, files).await.unwrap();
     store.engine.flush().unwrap();
     store.crash().await;
     let store = TestStore::start(&config, &pd).await;
@@ -121,7 +121,7 @@ async fn a_region_that_was_split_refuses_files() {
     let error = ingest(&store, &right, files).await.unwrap_err();
     assert!(error.key_not_in_region.is_some(), "{error:?}");
     let files = write(&store, &right, 3, 50..100);
-    assert!(!ingest(&store, &right, files.clone()).await.unwrap());
+    ingest(&store, &right, files.clone()).await.unwrap();
     assert!(has(&store, 50) && !has(&store, 49));
     let unknown = SstMeta { uuid: vec![9; 16].into(), ..files[0].clone() };
     assert!(ingest(&store, &right, vec![unknown]).await.unwrap_err().message.contains("not found"));

@@ -5,9 +5,9 @@ use bytes::Bytes;
 use rutile::playground::Playground;
 use rutile_client::grpc::GrpcTransport;
 use rutile_client::{
-    Client, Error, KeyRange, LockOptions, StoreRequest, StoreResponse, Timestamp, Transport,
+    Client, Error, KeyRange, KvPair, LockOptions, StoreRequest, StoreResponse, Timestamp, Transport,
 };
-use rutile_proto::kvrpcpb::{Mutation, MvccGetByKeyRequest, MvccInfo, Op, PrewriteRequest};
+use rutile_proto::kvrpcpb::{CommandPri, Mutation, MvccGetByKeyRequest, MvccInfo, Op, PrewriteRequest};
 use rutile_proto::tikvpb::tikv_client::TikvClient;
 
 /// A playground that keeps versions for one second.
@@ -60,6 +60,11 @@ async fn old_versions_go_away_and_reads_of_them_are_refused() {
     .await;
     assert_eq!(read(&client, &kept).await, Some("long ".repeat(190)));
     assert_eq!(read(&client, &removed).await, None);
+    // A late file would bring back what was deleted.
+    let late = vec![KvPair { key: removed.clone(), value: "first".into() }];
+    let refused = old.ingest(early, late, CommandPri::Normal).await.unwrap_err();
+    assert!(refused.to_string().contains("safe point"), "{refused}");
+
     // A client of another process, which told nobody that it reads there.
     let view = old.snapshot(early);
     let refused = view.get(&kept).await;

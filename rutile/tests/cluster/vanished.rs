@@ -2,6 +2,7 @@
 //! transports. The vanished client is played by single requests.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::support::*;
 use bytes::Bytes;
@@ -266,5 +267,4 @@ async fn a_scan_that_is_interrupted_at_a_lock_loses_nothing() {
     let mut pairs = first.ok().and_then(Result::unwrap).unwrap_or_default();
     pairs.extend(scanner.collect().await.unwrap());
     assert_eq!(pairs.into_iter().map(|pair| pair.key).collect::<Vec<_>>(), keys);
-    playground.stop().await.unwrap();
 }

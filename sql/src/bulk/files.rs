@@ -21,8 +21,8 @@ const GROUP_BYTES: usize = 4 * FILE_BYTES;
 
 /// What became of pairs.
 pub enum Taken {
-    /// `overlapped`: there were other keys among them.
-    All { overlapped: bool, pairs: u64 },
+    /// So many were taken in.
+    All(u64),
     /// This pair's key was there twice, with another value.
     Twice(KvPair),
 }
@@ -68,7 +68,7 @@ pub async fn take_in_all(
     let sent = send(receiver, ts, pace, ctx).await;
     match merging.await.map_err(|e| Error::internal(e.to_string()))?? {
         (_, Some(pair)) => Ok(Taken::Twice(pair)),
-        (pairs, None) => Ok(Taken::All { overlapped: sent?, pairs }),
+        (pairs, None) => sent.map(|()| Taken::All(pairs)),
     }
 }
 
@@ -77,12 +77,12 @@ async fn send(
     ts: Timestamp,
     pace: Pace,
     ctx: &StatementContext,
-) -> Result<bool> {
+) -> Result<()> {
     let priority = match pace {
         Pace::MakesWay => CommandPri::Low,
         Pace::Straight => CommandPri::Normal,
     };
-    let (mut overlapped, mut at_end) = (false, false);
+    let mut at_end = false;
     let mut sending = FuturesUnordered::new();
     while !at_end || !sending.is_empty() {
         tokio::select! {
@@ -93,10 +93,10 @@ async fn send(
                 }
                 None => at_end = true,
             },
-            Some(taken) = sending.next() => overlapped |= taken?,
+            Some(taken) = sending.next() => taken?,
         }
     }
-    Ok(overlapped)
+    Ok(())
 }
 
 /// Chunks on their way into files.
@@ -139,7 +139,7 @@ impl<'a> Files<'a> {
         self.held.set(0);
         Ok(match taken {
             Taken::Twice(pair) => Some(pair),
-            Taken::All { .. } => None,
+            Taken::All(_) => None,
         })
     }
 }

@@ -271,7 +271,7 @@ pub struct Filled {
     pub rows: u64,
     /// Those of unique indexes.
     pub entries: u64,
-    /// There were other entries among these.
+    /// Always set in a share: servers of release 0.1 leave a check out without it.
     pub overlapped: bool,
 }
 

@@ -2,6 +2,7 @@
 
 mod backfill;
 mod jobs;
+mod unique;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -158,55 +159,6 @@ async fn indexes_added_under_load_have_every_row() -> Result<()> {
     check_index(&mut conn, "s.t", "plain", "k").await?;
     check_index(&mut conn, "s.t", "single", "v").await?;
     drop(second);
-    db.stop()
-}
-
-/// Rows have another's value for a moment while a unique index is added to them: either the index is refused, or it has every row.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_unique_index_finds_what_is_written_while_it_is_filled() -> Result<()> {
-    const ROWS: u64 = 12_000;
-    let mut db = Playground::start()?;
-    let mut conn = db.connect("").await?;
-    conn.query_drop("CREATE DATABASE s").await?;
-    conn.query_drop("CREATE TABLE s.t (id INT PRIMARY KEY, u INT)").await?;
-    let rows: Vec<String> = (0..ROWS).map(|i| format!("({i}, {i})")).collect();
-    conn.query_drop(format!("INSERT INTO s.t VALUES {}", rows.join(","))).await?;
-    let stop = Arc::new(AtomicBool::new(false));
-    let mut writers = Vec::new();
-    for writer in 0..3 {
-        let (mut conn, stop) = (db.connect("").await?, Arc::clone(&stop));
-        writers.push(tokio::spawn(async move {
-            for i in 1.. {
-                if stop.load(Ordering::Relaxed) {
-                    break;
-                }
-                let (own, other) = (i * 7919 % (ROWS / 3) * 3 + writer, i * 104_729 % ROWS);
-                for value in [other, own + ROWS * (i % 50 + 1)] {
-                    let update = format!("UPDATE s.t SET u = {value} WHERE id = {own}");
-                    match conn.query_drop(update).await {
-                        Err(mysql_async::Error::Server(e)) if e.code == 1062 => {}
-                        result => result?,
-                    }
-                }
-                tokio::time::sleep(Duration::from_millis(i * 31 % 150)).await;
-            }
-            Ok::<_, mysql_async::Error>(())
-        }));
-    }
-    for _ in 0..6 {
-        match conn.query_drop("ALTER TABLE s.t ADD UNIQUE INDEX u (u)").await {
-            Err(mysql_async::Error::Server(e)) if e.code == 1062 => {}
-            result => {
-                result?;
-                conn.query_drop("ADMIN CHECK TABLE s.t").await?;
-                conn.query_drop("ALTER TABLE s.t DROP INDEX u").await?;
-            }
-        }
-    }
-    stop.store(true, Ordering::Relaxed);
-    for writer in writers {
-        writer.await??;
-    }
     db.stop()
 }
 

@@ -51,12 +51,10 @@ impl Applier {
         ingest: &IngestCommand,
         callback: Option<Callback>,
     ) {
-        let result = self.take_in(delegate, index, ingest, callback.is_some());
+        let result = self.take_in(delegate, index, ingest);
         match (result, callback) {
-            (Ok(overlapped), Some(Callback::Ingest(callback))) => {
-                self.done.push(Box::new(move |result| callback(result.map(|()| overlapped))));
-            }
-            (Ok(_), _) => {}
+            (Ok(()), Some(Callback::Ingest(callback))) => self.done.push(callback),
+            (Ok(()), _) => {}
             (Err(error), callback) => {
                 self.failed = true;
                 let outcome = crate::raftstore::region_error::undetermined("the store stops");
@@ -66,23 +64,14 @@ impl Applier {
         }
     }
 
-    /// Says, if asked to, whether there were other keys within the files' ranges.
-    fn take_in(
-        &self,
-        delegate: &mut Delegate,
-        index: u64,
-        ingest: &IngestCommand,
-        look: bool,
-    ) -> Result<bool> {
+    fn take_in(&self, delegate: &mut Delegate, index: u64, ingest: &IngestCommand) -> Result<()> {
         let malformed =
             |meta: &SstMeta| Error::Corruption(format!("a table file {:?}", meta.encode_to_vec()));
         let mut files = Vec::with_capacity(ingest.files.len());
-        let mut overlapped = false;
         for meta in &ingest.files {
             files.push(ingest::file_of(&self.engine, meta).ok_or_else(|| malformed(meta))?);
             delegate.bytes += meta.total_bytes;
             delegate.keys += meta.total_kvs;
-            overlapped = overlapped || (look && ingest::holds_keys(&self.engine, meta)?);
         }
         // Values before the records that point at them.
         files.sort_by_key(|(cf, _)| *cf);
@@ -91,6 +80,6 @@ impl Applier {
         edge!("raftstore::ingest::after");
         metrics::FILES_INGESTED.inc_by(files.len() as u64);
         self.ingested.add(Ingested { region_id: delegate.region.id, index, files });
-        Ok(overlapped)
+        Ok(())
     }
 }

@@ -30,9 +30,7 @@ use self::locks::LockChanges;
 use self::records::RecordChanges;
 use super::api::WriteCallback;
 use super::ingest::IngestedFiles;
-use super::messages::{
-    AdminCallback, ClearTask, ExecResult, HashTask, IngestCallback, RegionTask, SnapshotTask, StoreMsg,
-};
+use super::messages::{AdminCallback, ClearTask, ExecResult, HashTask, RegionTask, SnapshotTask, StoreMsg};
 use super::registry::RegionHandle;
 use super::{command, keys, region_error};
 use crate::engine::{Cf, Engine, GarbageRule, WriteBatch};
@@ -45,15 +43,14 @@ const BATCH_SIZE_BYTES_MAX: usize = 4 << 20;
 pub(crate) enum Callback {
     Write(WriteCallback),
     Admin(AdminCallback),
-    Ingest(IngestCallback),
+    Ingest(WriteCallback),
 }
 
 impl Callback {
     pub(crate) fn fail(self, error: rutile_proto::errorpb::Error) {
         match self {
-            Callback::Write(callback) => callback(Err(error)),
+            Callback::Write(callback) | Callback::Ingest(callback) => callback(Err(error)),
             Callback::Admin(callback) => callback(Err(error)),
-            Callback::Ingest(callback) => callback(Err(error)),
         }
     }
 }

@@ -86,11 +86,11 @@ pub async fn fill(
     let ts = progress.anchored(table.id, &ctx.client).await?;
     let filling = Filling::begin(table, &indexes, ts, progress, ctx);
     while let Some(piece) = pieces.next().await? {
-        let (Filled { overlapped, entries, .. }, parts) = filling.shared(job, &piece).await?;
+        let (Filled { entries, .. }, parts) = filling.shared(job, &piece).await?;
         let is_whole = piece == all && parts == 1;
         progress.finish_with(piece, |anchor| *anchor.entries.entry(table.id.0).or_default() += entries);
         if is_whole {
-            return Ok(overlapped.then(|| Unsettled { snapshot: filling.snapshot.clone(), indexes }));
+            return Ok(Some(Unsettled { snapshot: filling.snapshot.clone(), indexes }));
         }
     }
     filling.check_pieces(all).await?;
@@ -134,9 +134,8 @@ impl<'a> Filling<'a> {
         filled.rows = self.progress.rows().0 - before;
         for (index, sorted) in self.indexes.iter().zip(gathered) {
             let merge = blocking(move || Merge::new(sorted, COMMON_LEN)).await?;
-            let (overlapped, entries) = self.take_in(index, merge).await?;
+            let entries = self.take_in(index, merge).await?;
             if index.unique {
-                filled.overlapped |= overlapped;
                 filled.entries += entries;
             }
         }
@@ -196,11 +195,11 @@ impl<'a> Filling<'a> {
         Ok(all)
     }
 
-    /// Sends the entries of one index to the stores, file by file. Says whether there were others among them, and how many they are.
-    async fn take_in(&self, index: &IndexInfo, merge: Merge) -> Result<(bool, u64)> {
+    /// Sends the entries of one index to the stores, file by file. Says how many they are.
+    async fn take_in(&self, index: &IndexInfo, merge: Merge) -> Result<u64> {
         match files::take_in(merge, self.ts, self.ctx).await? {
             Taken::Twice(entry) => Err(self.duplicate(index, &entry).await?),
-            Taken::All { overlapped, pairs } => Ok((overlapped, pairs)),
+            Taken::All(pairs) => Ok(pairs),
         }
     }
 

@@ -1,15 +1,22 @@
 //! Fills indexes by small optimistic transactions that also check the rows' keys: a row changed meanwhile makes the batch conflict and run
 //! again.
+//!
+//! Until a row has its entry in a unique index, a writer may give its value to another row; whoever then changes one of the two takes the entry
+//! away from the other. So unique indexes are compared with the rows afterwards, and mended, until they are complete at one timestamp: from
+//! then on writers see every value that is taken.
 
 use std::sync::Arc;
 
-use rutile_client::{Client, KeyRange, LockOptions, ScanOptions, TxnMode, TxnOptions};
+use bytes::Bytes;
+use rutile_client::{KeyRange, KvPair, LockOptions, ScanOptions, TxnMode, TxnOptions};
+use rutile_expr::types::Datum;
 
 use crate::catalog::model::{IndexId, IndexInfo, TableInfo};
 use crate::context::StatementContext;
 use crate::ddl::job::progress::Progress;
 use crate::table::array_key::Seen;
-use crate::table::{index as entries, row};
+use crate::table::index::{self, Entry};
+use crate::table::row;
 use crate::{Error, Result};
 
 /// Rows per transaction.
@@ -26,15 +33,70 @@ pub async fn fill(
 ) -> Result<()> {
     let added: Vec<&IndexInfo> =
         table.indexes.iter().map(|index| &**index).filter(|index| indexes.contains(&index.id)).collect();
-    for mut range in progress.left_of(&row::row_range(table.id)) {
+
+    let filling = Filling { table, indexes: added, ctx };
+    for range in progress.left_of(&row::row_range(table.id)) {
+        filling
+            .range(range, |rows, done| {
+                progress.add_rows(rows);
+                progress.finish(done);
+            })
+            .await?;
+    }
+    let unique = filling.indexes.into_iter().filter(|index| index.unique).collect();
+    Filling { table, indexes: unique, ctx }.settle().await
+}
+
+struct Filling<'a> {
+    table: &'a TableInfo,
+    indexes: Vec<&'a IndexInfo>,
+    ctx: &'a StatementContext,
+}
+
+/// An entry that a row is to have.
+struct Wanted<'a> {
+    index: &'a IndexInfo,
+    entry: Entry,
+    row_key: Bytes,
+    row: Arc<Vec<Datum>>,
+}
+
+impl<'a> Filling<'a> {
+    /// Writes entries again that rows have lost, until none has.
+    async fn settle(&self) -> Result<()> {
+        if self.indexes.is_empty() || self.table.id.is_temporary() {
+            return Ok(());
+        }
+        for _ in 0..ATTEMPTS_MAX {
+            let snapshot = self.ctx.client.snapshot(self.ctx.client.timestamp().await?);
+            let mut pages = snapshot.scan(row::row_range(self.table.id), ScanOptions::default());
+            let mut is_complete = true;
+            while let Some(page) = pages.next_page().await? {
+                self.ctx.check_cancelled()?;
+                let wanted = self.entries(&page)?;
+                let stored = snapshot.batch_get(distinct_keys(&wanted)).await?;
+                for Wanted { entry, row_key, .. } in wanted {
+                    if entry.distinct && stored.get(&entry.key) != Some(&entry.value) {
+                        is_complete = false;
+                        self.range(KeyRange::point(&row_key), |_, _| ()).await?;
+                    }
+                }
+            }
+            if is_complete {
+                return Ok(());
+            }
+        }
+        Err(Error::internal("the entries of an index do not settle"))
+    }
+
+    /// Writes the entries of a range of rows, and tells of each batch how many rows it had, and which.
+    async fn range(&self, mut range: KeyRange, done: impl Fn(u64, KeyRange)) -> Result<()> {
         let mut attempts = 0;
         while !range.is_empty() {
-            ctx.check_cancelled()?;
-            match batch(table, &added, &range, ctx, &ctx.client).await {
+            self.ctx.check_cancelled()?;
+            match self.batch(&range).await {
                 Ok((rows, next)) => {
-                    progress.add_rows(rows);
-                    let next = next.unwrap_or_else(|| range.end.clone());
-                    progress.finish(KeyRange::new(range.start, next.clone()));
+                    done(rows, KeyRange::new(range.start, next.clone()));
                     range.start = next;
                     attempts = 0;
                 }
@@ -42,50 +104,53 @@ pub async fn fill(
                 Err(error) => return Err(error),
             }
         }
+        Ok(())
     }
-    Ok(())
+
+    /// Writes the entries of the first rows of a range; gives their number, and where the next batch begins.
+    async fn batch(&self, range: &KeyRange) -> Result<(u64, Bytes)> {
+        let txn =
+            self.ctx.client.begin(TxnOptions { mode: TxnMode::Optimistic, ..TxnOptions::default() }).await?;
+        let options = ScanOptions { limit: Some(BATCH_ROWS), ..ScanOptions::default() };
+        let pairs = txn.scan(range.clone(), options).await?.collect().await?;
+        let Some(last) = pairs.last() else {
+            txn.rollback().await?;
+            return Ok((0, range.end.clone()));
+        };
+        let wanted = self.entries(&pairs)?;
+        let taken = txn.batch_get(distinct_keys(&wanted)).await?;
+        for Wanted { index, entry, row, .. } in wanted {
+            let other = taken.get(&entry.key).cloned().or_else(|| txn.own_write(&entry.key).flatten());
+            match other {
+                Some(value) if entry.distinct && value != entry.value => {
+                    return Err(index::duplicate(self.table, index, &row));
+                }
+                Some(_) if entry.distinct => {}
+                _ => txn.put(entry.key, entry.value)?,
+            }
+        }
+        txn.lock_keys(pairs.iter().map(|pair| pair.key.clone()).collect(), LockOptions::default()).await?;
+        txn.commit().await?;
+        Ok((pairs.len() as u64, KeyRange::point(&last.key).end))
+    }
+
+    fn entries(&self, rows: &[KvPair]) -> Result<Vec<Wanted<'a>>> {
+        let (table, eval) = (self.table, &self.ctx.eval);
+        let mut wanted = Vec::with_capacity(rows.len() * self.indexes.len());
+        for pair in rows {
+            let handle = row::handle_of_row_key(table, &pair.key)?;
+            let row = Arc::new(row::decode_row(eval, table, &handle, &pair.value)?);
+            for &index in &self.indexes {
+                for seen in Seen::of(table, index, &row).rows() {
+                    let entry = index::entry(eval, table, index, seen, &handle)?;
+                    wanted.push(Wanted { index, entry, row_key: pair.key.clone(), row: Arc::clone(&row) });
+                }
+            }
+        }
+        Ok(wanted)
+    }
 }
 
-/// Writes the entries of the first rows of a range; gives their number, and where the next batch begins.
-async fn batch(
-    table: &TableInfo,
-    indexes: &[&IndexInfo],
-    range: &KeyRange,
-    ctx: &StatementContext,
-    client: &Client,
-) -> Result<(u64, Option<bytes::Bytes>)> {
-    let txn = client.begin(TxnOptions { mode: TxnMode::Optimistic, ..TxnOptions::default() }).await?;
-    let options = ScanOptions { limit: Some(BATCH_ROWS), ..ScanOptions::default() };
-    let pairs = txn.scan(range.clone(), options).await?.collect().await?;
-    let Some(last) = pairs.last() else {
-        txn.rollback().await?;
-        return Ok((0, None));
-    };
-    let next = KeyRange::point(&last.key).end;
-    let mut written = Vec::with_capacity(pairs.len() * indexes.len());
-    for pair in &pairs {
-        let handle = row::handle_of_row_key(table, &pair.key)?;
-        let values = Arc::new(row::decode_row(&ctx.eval, table, &handle, &pair.value)?);
-        for index in indexes {
-            for seen in Seen::of(table, index, &values).rows() {
-                let entry = entries::entry(&ctx.eval, table, index, seen, &handle)?;
-                written.push((*index, entry, Arc::clone(&values)));
-            }
-        }
-    }
-    let distinct = written.iter().filter(|(_, entry, _)| entry.distinct);
-    let taken = txn.batch_get(distinct.map(|(_, entry, _)| entry.key.clone()).collect()).await?;
-    for (index, entry, values) in &written {
-        let other = taken.get(&entry.key).cloned().or_else(|| txn.own_write(&entry.key).flatten());
-        match other {
-            Some(value) if entry.distinct && value != entry.value => {
-                return Err(entries::duplicate(table, index, values));
-            }
-            Some(_) if entry.distinct => {}
-            _ => txn.put(entry.key.clone(), entry.value.clone())?,
-        }
-    }
-    txn.lock_keys(pairs.iter().map(|pair| pair.key.clone()).collect(), LockOptions::default()).await?;
-    txn.commit().await?;
-    Ok((pairs.len() as u64, Some(next)))
+fn distinct_keys(wanted: &[Wanted<'_>]) -> Vec<Bytes> {
+    wanted.iter().filter(|wanted| wanted.entry.distinct).map(|wanted| wanted.entry.key.clone()).collect()
 }

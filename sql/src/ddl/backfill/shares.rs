@@ -40,7 +40,6 @@ impl Filling<'_> {
                 let filled = self.await_share(job, *server, share, catalog).await?;
                 all.rows += filled.rows;
                 all.entries += filled.entries;
-                all.overlapped |= filled.overlapped;
             }
             Ok((all, 1 + shares.len()))
         };
@@ -151,7 +150,8 @@ async fn help(job: JobId, share: Share, progress: Arc<Progress>, host: Host) {
         Ok(filled) => tracing::info!(job = job.0, rows = filled.rows, "has filled in its share of an index"),
         Err(error) => tracing::info!(job = job.0, code = error.code(), "gives its share of an index back"),
     }
-    let (own, filled) = (host.catalog.server_id(), filled.ok());
+    let (own, filled) =
+        (host.catalog.server_id(), filled.ok().map(|filled| Filled { overlapped: true, ..filled }));
     let tell = |shares: &mut Shares| {
         if shares.get(&own) == Some(&share) {
             shares.remove(&own);

@@ -1,0 +1,128 @@
+//! Unique indexes that are filled while writers, who cannot see all entries yet, give values a second time.
+
+use tokio::task::JoinHandle;
+
+use super::jobs::jobs;
+use super::*;
+
+const ADD: &str = "ALTER TABLE s.t ADD UNIQUE INDEX u (u)";
+
+/// A table whose rows have their number as a value.
+async fn numbered(db: &Playground, rows: u64) -> Result<Conn> {
+    let mut conn = db.connect("").await?;
+    conn.query_drop("CREATE DATABASE s").await?;
+    conn.query_drop("CREATE TABLE s.t (id INT PRIMARY KEY, u INT)").await?;
+    let rows: Vec<String> = (0..rows).map(|i| format!("({i}, {i})")).collect();
+    conn.query_drop(format!("INSERT INTO s.t VALUES {}", rows.join(","))).await?;
+    Ok(conn)
+}
+
+async fn begin(db: &Playground, statement: &str) -> Result<Conn> {
+    let mut conn = db.connect("").await?;
+    conn.query_drop("BEGIN").await?;
+    conn.query_drop(statement).await?;
+    Ok(conn)
+}
+
+async fn wait_for_job(conn: &mut Conn, filter: &str) -> Result<()> {
+    let begun = Instant::now();
+    while jobs(conn, filter).await?.is_empty() {
+        ensure!(begun.elapsed() < Duration::from_secs(30), "no job with {filter}");
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+    // The record is written a moment before its server works with the new schema.
+    tokio::time::sleep(Duration::from_millis(200)).await;
+    Ok(())
+}
+
+/// Begins to add the index. Gives a transaction that ran `statement` when the index was written to and still empty.
+async fn open_during_fill(
+    db: &Playground,
+    statement: &str,
+) -> Result<(Conn, JoinHandle<mysql_async::Result<()>>)> {
+    const USE: &str = "SELECT * FROM s.t WHERE id = 0";
+    let (mut changer, mut watcher) = (db.connect("").await?, db.connect("").await?);
+    let mut open = begin(db, USE).await?;
+    let change = tokio::spawn(async move { changer.query_drop(ADD).await });
+    for (state, statement) in [("delete only", USE), ("write%", statement)] {
+        wait_for_job(&mut watcher, &format!("SCHEMA_STATE LIKE '{state}'")).await?;
+        let next = begin(db, statement).await?;
+        std::mem::replace(&mut open, next).query_drop("COMMIT").await?;
+    }
+    Ok((open, change))
+}
+
+fn is_duplicate(result: &mysql_async::Result<()>) -> bool {
+    matches!(result, Err(mysql_async::Error::Server(e)) if e.code == 1062)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_duplicate_that_is_committed_after_the_files_is_found() -> Result<()> {
+    let mut db = Playground::start()?;
+    let mut conn = numbered(&db, 3000).await?;
+    let (mut writer, change) = open_during_fill(&db, "UPDATE s.t SET u = 900 WHERE id = 1").await?;
+    wait_for_job(&mut conn, "ROW_COUNT >= 3000").await?;
+    writer.query_drop("COMMIT").await?;
+    let added = change.await?;
+    ensure!(is_duplicate(&added), "{added:?}");
+    db.stop()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_value_that_moves_to_a_row_already_filled_in_keeps_its_entry() -> Result<()> {
+    let mut db = Playground::start()?;
+    let mut conn = numbered(&db, 1000).await?;
+    let (mut holder, change) = open_during_fill(&db, "SELECT * FROM s.t WHERE id = 400 FOR UPDATE").await?;
+    wait_for_job(&mut conn, "ROW_COUNT > 0").await?;
+    conn.query_drop("UPDATE s.t SET u = 900 WHERE id = 1").await?;
+    conn.query_drop("UPDATE s.t SET u = -1 WHERE id = 900").await?;
+    holder.query_drop("COMMIT").await?;
+    change.await??;
+    conn.query_drop("ADMIN CHECK TABLE s.t").await?;
+    db.stop()
+}
+
+/// Rows have another's value for a moment while a unique index is added to them: either the index is refused, or it has every row.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_unique_index_finds_what_is_written_while_it_is_filled() -> Result<()> {
+    const ROWS: u64 = 12_000;
+    let mut db = Playground::start()?;
+    let mut conn = numbered(&db, ROWS).await?;
+    let stop = Arc::new(AtomicBool::new(false));
+    let mut writers = Vec::new();
+    for writer in 0..3 {
+        let (mut conn, stop) = (db.connect("").await?, Arc::clone(&stop));
+        writers.push(tokio::spawn(async move {
+            for i in 1.. {
+                if stop.load(Ordering::Relaxed) {
+                    break;
+                }
+                let (own, other) = (i * 7919 % (ROWS / 3) * 3 + writer, i * 104_729 % ROWS);
+                for value in [other, own + ROWS * (i % 50 + 1)] {
+                    let update = format!("UPDATE s.t SET u = {value} WHERE id = {own}");
+                    match conn.query_drop(update).await {
+                        Err(mysql_async::Error::Server(e)) if e.code == 1062 => {}
+                        result => result?,
+                    }
+                }
+                tokio::time::sleep(Duration::from_millis(i * 31 % 150)).await;
+            }
+            Ok::<_, mysql_async::Error>(())
+        }));
+    }
+    for _ in 0..6 {
+        match conn.query_drop(ADD).await {
+            Err(mysql_async::Error::Server(e)) if e.code == 1062 => {}
+            result => {
+                result?;
+                conn.query_drop("ADMIN CHECK TABLE s.t").await?;
+                conn.query_drop("ALTER TABLE s.t DROP INDEX u").await?;
+            }
+        }
+    }
+    stop.store(true, Ordering::Relaxed);
+    for writer in writers {
+        writer.await??;
+    }
+    db.stop()
+}
