@@ -187,6 +187,14 @@ pub fn config(dir: &Path) -> Config {
     config
 }
 
+/// Also one that a restart applies again. A region that it has just made is about to elect its leader.
+fn is_split_under_way(e: &rutile_proto::errorpb::Error) -> bool {
+    e.epoch_not_match.is_some()
+        || e.key_not_in_region.is_some()
+        || e.region_not_found.is_some()
+        || e.not_leader.is_some()
+}
+
 /// A running store.
 pub struct TestStore {
     pub store: Arc<RaftStore>,
@@ -259,13 +267,7 @@ impl TestStore {
             let put = Modify::Put(Cf::Default, Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
             match self.store.write(&self.ctx(key), WriteData::new(vec![put])).await {
                 Ok(()) => return,
-                Err(e)
-                    if e.epoch_not_match.is_some()
-                        || e.key_not_in_region.is_some()
-                        || e.region_not_found.is_some()
-                        // A region that a split has just made is about to elect its leader.
-                        || e.not_leader.is_some() =>
-                {
+                Err(e) if is_split_under_way(&e) => {
                     tokio::time::sleep(std::time::Duration::from_millis(2)).await;
                 }
                 Err(e) => panic!("write failed: {e:?}"),
@@ -278,8 +280,7 @@ impl TestStore {
         for _ in 0..2000 {
             match self.store.snapshot(&self.ctx(key)).await {
                 Ok(snapshot) => return snapshot.get(Cf::Default, key).unwrap(),
-                // A region that a split has just made is about to elect its leader.
-                Err(e) if e.not_leader.is_some() => {
+                Err(e) if is_split_under_way(&e) => {
                     tokio::time::sleep(std::time::Duration::from_millis(2)).await;
                 }
                 Err(e) => panic!("read failed: {e:?}"),
