@@ -96,9 +96,11 @@ impl Judge<'_> {
     /// Looks at all rows that the key's versions name.
     async fn judge(&self, view: &ReadView, key: &Bytes) -> Result<Verdict> {
         let (table, index) = (self.table, self.index);
-        let versions = self.client.values_since(key, self.unsettled.snapshot.ts()).await?;
+        // First: this read waits for commits under way, which the list of versions does not.
+let stored = view.get(key).await?;
+let versions = self.client.values_since(key, self.unsettled.snapshot.ts()).await?;
         let handle = |value: &Bytes| index::handle_of_entry(table, index, key, value);
-        let handles: BTreeSet<Handle> = versions.iter().map(handle).collect::<Result<_>>()?;
+        let handles: BTreeSet<Handle> = versions.iter().chain(&stored).map(handle).collect::<Result<_>>()?;
         let rows: Vec<Bytes> = handles.iter().map(|handle| row::row_key(table.id, handle)).collect();
         let found = view.batch_get(rows.clone()).await?;
         let mut wanted: Option<Bytes> = None;
@@ -114,6 +116,6 @@ impl Judge<'_> {
                 }
             }
         }
-        Ok(Verdict { rows, stored: view.get(key).await?, wanted })
+        Ok(Verdict { rows, stored, wanted })
     }
 }
