@@ -1,10 +1,11 @@
 //! Ports for the servers that tests start.
 
-use std::net::TcpListener;
+use std::net::SocketAddr;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use anyhow::{Result, ensure};
+use tokio::net::TcpSocket;
 
 /// Below the ports that outgoing connections get, so that none of those takes a port between its choice and its use.
 const RANGE: Range<u32> = 10_000..32_000;
@@ -23,10 +24,19 @@ pub fn free<const N: usize>() -> Result<[u16; N]> {
             ensure!(chosen < RANGE.end - RANGE.start, "no port is free for a test");
             let port = RANGE.start + begin.wrapping_add(chosen) % (RANGE.end - RANGE.start);
             let port = u16::try_from(port)?;
-            if TcpListener::bind(("127.0.0.1", port)).is_ok() {
+            if is_free(([127, 0, 0, 1], port).into()) {
                 break port;
             }
         };
     }
     Ok(ports)
+}
+
+/// Tries an address without listening on it: a child that another thread is starting holds the socket for a moment, and would be taken
+/// for the server.
+#[must_use]
+pub fn is_free(address: SocketAddr) -> bool {
+    TcpSocket::new_v4()
+        .and_then(|socket| socket.set_reuseaddr(true).and_then(|()| socket.bind(address)))
+        .is_ok()
 }

@@ -1,7 +1,7 @@
 //! The processes of a cluster, where they are, and what the placement driver knows of them.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::process::{Command, Output};
 
 use mysql_async::prelude::Queryable;
@@ -143,7 +143,7 @@ impl Cluster {
         while addresses.len() < ports.len() {
             let address = SocketAddr::new(local, self.next_port);
             self.next_port += 1;
-            if TcpListener::bind(address).is_ok() {
+            if rutile_tests::ports::is_free(address) {
                 addresses.push(address);
             }
         }
