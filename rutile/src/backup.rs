@@ -123,14 +123,7 @@ async fn verify(place: &str, args: &TransferArgs) -> Result<()> {
     let mut signals = StopSignals::install()?;
     for until in ["", "WITHOUT LOG"] {
         let statement = format!("RESTORE {} FROM {} {until} {}", scope(args), literal(place), options(args)?);
-        let mut config = PlaygroundConfig {
-            ephemeral: true,
-            sql_port: 0,
-            status_port: 0,
-            pd_port: 0,
-            kv_port: 0,
-            ..PlaygroundConfig::default()
-        };
+        let mut config = PlaygroundConfig::disposable();
         // Accounts come with the backup.
         config.sql.skip_grant_tables = true;
         let playground = Playground::start(config).await?;

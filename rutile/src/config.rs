@@ -62,6 +62,12 @@ impl Default for PlaygroundConfig {
 }
 
 impl PlaygroundConfig {
+    /// On free ports, with its data in a temporary folder.
+    #[must_use]
+    pub fn disposable() -> Self {
+        Self { ephemeral: true, sql_port: 0, status_port: 0, pd_port: 0, kv_port: 0, ..Self::default() }
+    }
+
     /// From a file and flags.
     pub fn load(args: &PlaygroundArgs) -> Result<Self> {
         let mut config: PlaygroundConfig = read(args.common.config.as_deref())?;

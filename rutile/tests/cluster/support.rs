@@ -12,14 +12,7 @@ const PATIENCE: Duration = Duration::from_secs(30);
 
 /// A playground on free ports with its data in a temporary folder.
 pub async fn playground(adjust: impl FnOnce(&mut PlaygroundConfig)) -> Playground {
-    let mut config = PlaygroundConfig {
-        ephemeral: true,
-        sql_port: 0,
-        status_port: 0,
-        pd_port: 0,
-        kv_port: 0,
-        ..PlaygroundConfig::default()
-    };
+    let mut config = PlaygroundConfig::disposable();
     adjust(&mut config);
     Playground::start(config).await.unwrap()
 }
