@@ -33,13 +33,14 @@ struct Console {
 }
 
 /// Serves a status port and records history, until the server stops.
-pub async fn serve(instance: Arc<Instance>, listener: TcpListener) {
+pub async fn serve(instance: Arc<Instance>, listener: TcpListener, metrics_beside: fn() -> String) {
     let console = Arc::new(Console {
         instance: Arc::clone(&instance),
         survey: Mutex::default(),
         secret: OnceLock::new(),
     });
-    let router = status::router(Arc::clone(&instance)).merge(pages::router(Arc::clone(&console)));
+    let router =
+        status::router(Arc::clone(&instance), metrics_beside).merge(pages::router(Arc::clone(&console)));
     let serving = rutile_net::serve(listener, router, Door::OPEN, instance.shutdown.cancelled(), drop);
     tokio::join!(serving, recorder::run(&console), servers::keep_entry(&console));
 }

@@ -44,13 +44,14 @@ impl SqlServer {
         client: Client,
         port: TcpListener,
         status: TcpListener,
+        metrics_beside: fn() -> String,
     ) -> Result<SqlServer> {
         let console_url =
             rutile_net::url(&reachable(status.local_addr().unwrap_or(config.status_addr)).to_string());
         let sql = rutile_sql::server::Server::start(config, client, port)
             .await
             .map_err(|error| Error::Sql(error.to_string()))?;
-        let console = tokio::spawn(rutile_console::serve(Arc::clone(sql.instance()), status));
+        let console = tokio::spawn(rutile_console::serve(Arc::clone(sql.instance()), status, metrics_beside));
         Ok(SqlServer { sql, console_url, console })
     }
 
@@ -137,7 +138,9 @@ impl Playground {
             ..config.sql.clone()
         };
         let (sql_port, status_port) = (ports.sql.listen()?, ports.status.listen()?);
-        let sql = SqlServer::start(sql_config, client.clone(), sql_port, status_port).await?;
+        let sql =
+            SqlServer::start(sql_config, client.clone(), sql_port, status_port, rutile_kv::metrics::render)
+                .await?;
         Ok(Playground { pd, stores, sql, client, addresses, data_dir, _temporary: temporary })
     }
 

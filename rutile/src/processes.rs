@@ -145,7 +145,7 @@ pub async fn sql(args: &SqlArgs) -> Result<()> {
     if waiting::until(store, Some(&status), &mut signals, read).await?.is_none() {
         return Ok(());
     }
-    let server = SqlServer::start(config, client, port.listen()?, listener(status)?).await?;
+    let server = SqlServer::start(config, client, port.listen()?, listener(status)?, String::new).await?;
     if let Some(password) = server.sql.root_password() {
         println!("{}", told(password));
     }

@@ -203,19 +203,27 @@ impl Drop for Role {
     }
 }
 
-/// What `/status` answers, once there is an answer with `word` in it.
-fn status_with(port: u16, word: &str) {
+/// What a path answers, once there is an answer with `word` in it.
+fn page_with(port: u16, path: &str, word: &str) {
     let begun = Instant::now();
     let mut text = String::new();
     while !text.contains(word) {
         assert!(begun.elapsed() < Duration::from_secs(30), "no {word} in {text}");
         std::thread::sleep(Duration::from_millis(20));
         let Ok(mut stream) = TcpStream::connect(("127.0.0.1", port)) else { continue };
-        let request = "GET /status HTTP/1.1\r\nHost: rutile\r\nConnection: close\r\n\r\n";
+        let request = format!("GET {path} HTTP/1.1\r\nHost: rutile\r\nConnection: close\r\n\r\n");
         text.clear();
         let _ =
             stream.write_all(request.as_bytes()).and_then(|()| stream.read_to_string(&mut text).map(drop));
     }
+}
+
+#[test]
+fn a_playground_shows_the_metrics_of_its_stores() {
+    let dir = tempfile::tempdir().unwrap();
+    let playground = Playground::start(dir.path());
+    page_with(playground.ports.status, "/metrics", "rutile_kv_files_ingested_total");
+    playground.stop();
 }
 
 #[test]
@@ -234,21 +242,21 @@ fn processes_start_in_any_order() {
     let (pd_addr, peer_url) = (at(pd), format!("pd-1=http://{}", at(peer)));
     let sql_args = ["sql", "--addr", &at(sql), "--status-addr", &at(sql_status), "--pd", &pd_addr];
     let _sql = Role::start(dir.path(), &sql_args);
-    status_with(sql_status, "placement driver");
+    page_with(sql_status, "/status", "placement driver");
     let kv_data = data("kv");
     let kv_args = ["kv", "--data-dir", &kv_data, "--addr", &at(kv), "--status-addr", &at(kv_status)];
     let kv_args = [&kv_args[..], &["--pd", &pd_addr]].concat();
     {
         let _kv = Role::start(dir.path(), &kv_args);
-        status_with(kv_status, "placement driver");
+        page_with(kv_status, "/status", "placement driver");
         log_with("kv", &pd_addr);
     }
     let pd_args = ["pd", "--data-dir", &data("pd"), "--client-addr", &pd_addr, "--peer-addr", &at(peer)];
     let _pd = Role::start(dir.path(), &[&pd_args[..], &["--initial-cluster", &peer_url]].concat());
-    status_with(sql_status, "first store");
+    page_with(sql_status, "/status", "first store");
     assert!(TcpStream::connect(("127.0.0.1", sql)).is_err(), "nobody is let in before there is a store");
     let _kv = Role::start(dir.path(), &kv_args);
-    status_with(sql_status, "ready");
+    page_with(sql_status, "/status", "ready");
     assert!(TcpStream::connect(("127.0.0.1", sql)).is_ok());
     log_with("sql", "waiting for the first store");
 }

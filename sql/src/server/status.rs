@@ -22,9 +22,12 @@ const BUCKETS_JOINED: usize = 10;
 const BUCKETS_SHOWN: usize = 351;
 const PICOS: f64 = 1e12;
 
-/// Both paths.
-pub fn router(instance: Arc<Instance>) -> Router {
-    Router::new().route("/status", get(status)).route("/metrics", get(metrics)).with_state(instance)
+/// Both paths. `beside` gives the metrics of what else runs in the process.
+pub fn router(instance: Arc<Instance>, beside: fn() -> String) -> Router {
+    Router::new()
+        .route("/status", get(status))
+        .route("/metrics", get(move |state| metrics(state, beside)))
+        .with_state(instance)
 }
 
 fn statement_metrics(instance: &Instance, text: &mut String) {
@@ -67,8 +70,8 @@ async fn status(State(instance): State<Arc<Instance>>) -> impl IntoResponse {
     }))
 }
 
-async fn metrics(State(instance): State<Arc<Instance>>) -> impl IntoResponse {
-    let mut text = rutile_net::Vitals::metrics();
+async fn metrics(State(instance): State<Arc<Instance>>, beside: fn() -> String) -> impl IntoResponse {
+    let mut text = rutile_net::Vitals::metrics() + &beside();
     statement_metrics(&instance, &mut text);
     backup_metrics(&instance, &mut text).await;
     for (name, value) in instance.status() {
