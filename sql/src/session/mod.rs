@@ -10,6 +10,7 @@ mod admin;
 mod analyze;
 mod as_of;
 mod bindings;
+mod context;
 mod create_select;
 mod execution;
 mod functions;
@@ -20,6 +21,7 @@ pub mod instance;
 mod maintenance;
 mod named_locks;
 mod optimizer_trace;
+mod outcome;
 pub mod point_read;
 mod prepare;
 pub mod prepared;
@@ -35,105 +37,34 @@ pub mod transaction;
 pub mod variable_table;
 pub mod variables;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use bytes::Bytes;
-use futures::StreamExt;
 use mysql_common::constants::StatusFlags;
 use parking_lot::{Mutex, RwLock};
+use rutile_expr::SqlMode;
 use rutile_expr::context::{ConnectionInfo, Level, UserVars, Warning, Warnings};
 use rutile_expr::types::{Collation, Datum};
-use rutile_expr::{EvalContext, Memory, OnBadValue, SqlMode};
-use tokio_util::sync::CancellationToken;
 
 use named_locks::SessionLocks;
 use rutile_client::Client;
 
-use crate::catalog::model::InfoSchema;
+pub use self::outcome::{OkInfo, QueryResult, ResultSet, StateChange};
 use crate::catalog::temporary::TemporaryTables;
-use crate::context::{Effects, LocalFiles, Rows, Settings, StatementContext, StatementTxn};
+use crate::context::{LocalFiles, StatementContext};
 use crate::monitor::Execution;
 use crate::parser::ast::{SetVar, Statement};
-use crate::plan::SchemaRef;
 use crate::privilege::{Access, AccountName};
 use crate::stack::{Apart, DEEP};
 use crate::{Error, Result};
 use account_use::CountedConnection;
-use instance::{Connection, Counters, Instance, VERSION, now_micros};
+use instance::{Connection, Counters, Instance, VERSION};
 use prepared::PreparedStatements;
 use state::SessionState;
 use transaction::OpenTransaction;
 use variables::{Derived, SessionVariables, Value};
-
-/// What a statement changed in the session that the client wants to know.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum StateChange {
-    /// A system variable has a new value.
-    Variable {
-        /// Its name.
-        name: &'static str,
-        /// Its value as SHOW VARIABLES prints it.
-        value: String,
-    },
-    /// The current database.
-    Schema(String),
-    /// Something that a client would have to do again on another connection.
-    Session,
-    /// The statements that begin such a transaction.
-    Characteristics(String),
-    /// What the transaction has done, in letters.
-    Transaction(String),
-}
-
-/// The numbers of an OK answer.
-#[derive(Debug, Clone, Default, PartialEq)]
-pub struct OkInfo {
-    /// Rows inserted, changed, deleted.
-    pub affected_rows: u64,
-    /// Of the AUTO_INCREMENT column.
-    pub insert_id: u64,
-    /// In transaction, autocommit …
-    pub status: StatusFlags,
-    /// How many warnings the statement raised.
-    pub warnings: u16,
-    /// `Records: 3  Duplicates: 0  Warnings: 0`
-    pub info: String,
-    /// What the statement changed in the session.
-    pub state_changes: Vec<StateChange>,
-}
-
-/// What a statement answers.
-pub enum QueryResult {
-    /// It is done.
-    Ok(OkInfo),
-    /// Rows, still to be computed; then [`Session::finish_rows`].
-    Rows(ResultSet),
-}
-
-impl QueryResult {
-    /// The same, its rows computed on a stack of their own.
-    fn apart(self) -> QueryResult {
-        match self {
-            QueryResult::Rows(ResultSet { schema, rows: Rows::Stream(rows), context }) => {
-                let rows = Rows::Stream(Apart::new(rows).boxed());
-                QueryResult::Rows(ResultSet { schema, rows, context })
-            }
-            other => other,
-        }
-    }
-}
-
-/// A result set on its way to the client.
-pub struct ResultSet {
-    /// Its columns.
-    pub schema: SchemaRef,
-    /// Its rows.
-    pub rows: Rows,
-    /// The execution they come from.
-    pub context: Arc<StatementContext>,
-}
 
 /// How a statement came in.
 #[derive(Default)]
@@ -515,100 +446,6 @@ impl Session {
                 self.fail(&error);
                 Err(error)
             }
-        }
-    }
-
-    /// What one execution of a statement knows.
-    fn context(
-        &self,
-        txn: StatementTxn,
-        request: &Request,
-        strict: bool,
-        cancel: CancellationToken,
-    ) -> StatementContext {
-        let settings = self.settings();
-        let strict = strict && settings.sql_mode.is_strict();
-        let memory = Arc::new(Memory::within(&self.instance.memory, settings.memory_quota_bytes));
-        let eval = EvalContext {
-            sql_mode: settings.sql_mode,
-            time_zone: settings.time_zone.clone(),
-            now_micros: settings.timestamp_micros.unwrap_or_else(now_micros),
-            params: request.params.clone(),
-            on_bad_value: if strict { OnBadValue::Fail } else { OnBadValue::Warn },
-            warnings: Arc::clone(&self.warnings),
-            user_vars: Arc::clone(&self.user_vars),
-            connection: Arc::clone(&self.info),
-            connection_collation: settings.connection_collation,
-            client_charset: settings.client_charset,
-            last_insert_id: Arc::clone(&self.state.last_insert_id),
-            found_rows: self.found_rows,
-            row_count: self.row_count,
-            div_precision_increment: settings.div_precision_increment,
-            group_concat_max_len: settings.group_concat_max_len,
-            max_allowed_packet: settings.max_allowed_packet,
-            default_week_format: settings.default_week_format,
-            time_names: settings.plan.time_names,
-            cipher_mode: settings.cipher_mode,
-            killed: Arc::clone(&self.connection.killed),
-            stage: Arc::clone(&self.connection.stage),
-            memory: Arc::clone(&memory),
-            sequence: AtomicU64::new(0),
-            param_embedded: AtomicBool::new(false),
-            named_locks: Some(Arc::clone(&self.named_locks) as _),
-            server: Some(Arc::clone(&self.state) as _),
-            query_attributes: Arc::clone(&request.attributes),
-        };
-        StatementContext {
-            connection_id: self.connection.id,
-            client: self.client.clone(),
-            catalog: Some(Arc::clone(&self.instance.catalog)),
-            temporary: Arc::clone(&self.temporary),
-            locks: self.lock_holder(),
-            lapses: self.instance.catalog.lease().lapses,
-            schema: self.schema(),
-            database: self.database.clone(),
-            text: request.text.clone(),
-            eval: Arc::new(eval),
-            txn,
-            environment: Arc::clone(&self.state) as _,
-            memory,
-            settings: self.executor_settings(&settings),
-            effects: Effects::default(),
-            cancel,
-            local_files: request.local_files.clone(),
-            statistics: Arc::clone(&self.instance.statistics),
-            earlier_statistics: Mutex::default(),
-            written: Mutex::default(),
-            used: OnceLock::new(),
-            rules: OnceLock::new(),
-        }
-    }
-
-    /// The schema of the next statement.
-    fn schema(&self) -> Arc<InfoSchema> {
-        let current = self.instance.catalog.snapshot();
-        self.temporary.over(match &self.open {
-            Some(open) => open.schema(current),
-            None => current,
-        })
-    }
-
-    fn executor_settings(&self, settings: &Derived) -> Settings {
-        Settings {
-            lock_wait_timeout_ms: settings.lock_wait_timeout_ms,
-            table_wait_timeout_ms: settings.table_wait_timeout_ms,
-            plan: Arc::clone(&settings.plan),
-            auto_increment: settings.auto_increment,
-            foreign_key_checks: settings.foreign_key_checks,
-            unique_checks: settings.unique_checks,
-            coprocessor: settings.coprocessor,
-            result_cache: settings.result_cache,
-            scan_concurrency: settings.scan_concurrency,
-            memory_quota_bytes: settings.memory_quota_bytes,
-            recursion_depth_max: settings.recursion_depth_max,
-            found_rows: self.count_found,
-            secure_file_priv: self.instance.config.secure_file_priv.clone(),
-            local_infile: true,
         }
     }
 

@@ -97,8 +97,8 @@ impl Judge<'_> {
     async fn judge(&self, view: &ReadView, key: &Bytes) -> Result<Verdict> {
         let (table, index) = (self.table, self.index);
         // First: this read waits for commits under way, which the list of versions does not.
-let stored = view.get(key).await?;
-let versions = self.client.values_since(key, self.unsettled.snapshot.ts()).await?;
+        let stored = view.get(key).await?;
+        let versions = self.client.values_since(key, self.unsettled.snapshot.ts()).await?;
         let handle = |value: &Bytes| index::handle_of_entry(table, index, key, value);
         let handles: BTreeSet<Handle> = versions.iter().chain(&stored).map(handle).collect::<Result<_>>()?;
         let rows: Vec<Bytes> = handles.iter().map(|handle| row::row_key(table.id, handle)).collect();

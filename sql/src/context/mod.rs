@@ -4,8 +4,10 @@
 //! changes sits behind an atomic or a lock: counters in [`Effects`], warnings in the [`EvalContext`], writes in the
 //! transaction.
 
+mod effects;
+mod txn;
+
 use std::borrow::Cow;
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use arrow::record_batch::RecordBatch;
@@ -13,13 +15,15 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use parking_lot::Mutex;
-use rutile_client::{Client, ReadFrom, ReadView, Timestamp, Transaction, TxnMode, TxnOptions};
+use rutile_client::Client;
 use rutile_expr::context::Warning;
 use rutile_expr::types::{Collation, Datum, FieldType, Locale, TimeZone};
 use rutile_expr::{EvalContext, Expr, Memory, Reservation, SqlMode};
-use tokio::sync::{OnceCell, mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
+pub use self::effects::Effects;
+pub use self::txn::{Isolation, StatementTxn};
 use crate::catalog::Catalog;
 use crate::catalog::binding::Bindings;
 use crate::catalog::model::{InfoSchema, LockHolder, TableId, TableInfo};
@@ -29,7 +33,7 @@ use crate::monitor::slow_log::SlowLog;
 use crate::monitor::statements::Statements;
 use crate::plan::{Plan, SchemaRef};
 use crate::privilege::{Access, AccountName};
-use crate::statistics::{Change, Statistics, TableStats};
+use crate::statistics::{Statistics, TableStats};
 use crate::table::partition::Router;
 use crate::{Error, Result};
 
@@ -203,339 +207,6 @@ impl Default for Settings {
             secure_file_priv: None,
             local_infile: true,
         }
-    }
-}
-
-/// What a statement did, for its OK packet and for `ROW_COUNT()`, `LAST_INSERT_ID()`, `FOUND_ROWS()`.
-#[derive(Debug, Default)]
-pub struct Effects {
-    affected_rows: AtomicU64,
-    found_rows: AtomicI64,
-    /// The first generated AUTO_INCREMENT value: `LAST_INSERT_ID()` from now on. 0 is none.
-    generated_id: AtomicU64,
-    /// The last value stored in an AUTO_INCREMENT column, given or generated: the OK packet's, if nothing was generated.
-    stored_id: AtomicU64,
-    info: Mutex<String>,
-    changes: Mutex<Vec<Change>>,
-}
-
-impl Effects {
-    /// Counts rows that were inserted, changed or deleted, as MySQL counts them.
-    pub fn add_affected(&self, rows: u64) {
-        self.affected_rows.fetch_add(rows, Ordering::Relaxed);
-    }
-
-    /// Rows that were counted are not there after all.
-    pub fn take_affected(&self, rows: u64) {
-        self.affected_rows.fetch_sub(rows, Ordering::Relaxed);
-    }
-
-    /// Rows counted so far.
-    pub fn affected_rows(&self) -> u64 {
-        self.affected_rows.load(Ordering::Relaxed)
-    }
-
-    /// `SQL_CALC_FOUND_ROWS` counted so many rows.
-    pub fn set_found_rows(&self, rows: u64) {
-        self.found_rows.store(rows as i64 + 1, Ordering::Relaxed);
-    }
-
-    /// What [`Effects::set_found_rows`] said, if anything.
-    pub fn found_rows(&self) -> Option<u64> {
-        (self.found_rows.load(Ordering::Relaxed) as u64).checked_sub(1)
-    }
-
-    /// An AUTO_INCREMENT value was generated; only the first of a statement counts.
-    pub fn set_generated_id(&self, id: u64) {
-        let _ = self.generated_id.compare_exchange(0, id, Ordering::Relaxed, Ordering::Relaxed);
-    }
-
-    /// The first generated value; 0 is none.
-    pub fn generated_id(&self) -> u64 {
-        self.generated_id.load(Ordering::Relaxed)
-    }
-
-    /// A value was given for the AUTO_INCREMENT column; the last one counts.
-    pub fn set_stored_id(&self, id: u64) {
-        self.stored_id.store(id, Ordering::Relaxed);
-    }
-
-    /// What the OK packet carries as its insert id.
-    pub fn insert_id(&self) -> u64 {
-        match self.generated_id() {
-            0 => self.stored_id.load(Ordering::Relaxed),
-            id => id,
-        }
-    }
-
-    /// The text of the OK packet: `Records: 3  Duplicates: 0  Warnings: 0`.
-    pub fn set_info(&self, info: String) {
-        *self.info.lock() = info;
-    }
-
-    /// The text of the OK packet.
-    pub fn info(&self) -> String {
-        self.info.lock().clone()
-    }
-
-    /// A row of a table was inserted (1), deleted (-1) or changed (0).
-    pub fn changed_row(&self, table: TableId, rows: i64) {
-        let mut changes = self.changes.lock();
-        match changes.iter_mut().find(|change| change.table == table) {
-            Some(change) => {
-                change.rows += rows;
-                change.modified += 1;
-            }
-            None => changes.push(Change { table, rows, modified: 1 }),
-        }
-    }
-
-    /// A table has got so many rows at once.
-    pub fn filled(&self, table: TableId, rows: u64) {
-        self.changes.lock().push(Change { table, rows: rows as i64, modified: rows });
-    }
-
-    /// What was written to a table is not written after all.
-    pub fn forget_changes(&self, table: TableId) {
-        self.changes.lock().retain(|change| change.table != table);
-    }
-
-    /// What was done to tables that others know, once.
-    pub fn take_changes(&self) -> Vec<Change> {
-        let mut changes = std::mem::take(&mut *self.changes.lock());
-        changes.retain(|change| !change.table.is_temporary());
-        changes
-    }
-
-    /// The last temporary table that was changed.
-    pub fn changed_temporary(&self) -> Option<TableId> {
-        let changes = self.changes.lock();
-        changes.iter().map(|change| change.table).rfind(|table| table.is_temporary())
-    }
-
-    /// Forgets everything: the statement is run again after a conflict.
-    pub fn reset(&self) {
-        self.affected_rows.store(0, Ordering::Relaxed);
-        self.found_rows.store(0, Ordering::Relaxed);
-        self.generated_id.store(0, Ordering::Relaxed);
-        self.stored_id.store(0, Ordering::Relaxed);
-        self.info.lock().clear();
-        self.changes.lock().clear();
-    }
-}
-
-/// Transaction isolation levels that exist here.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Isolation {
-    /// Each statement reads what is committed when it starts.
-    ReadCommitted,
-    /// All statements read one snapshot: snapshot isolation.
-    RepeatableRead,
-    /// All statements read the newest data and lock it, shared: no row that was read changes before the transaction ends.
-    Serializable,
-}
-
-/// The transaction one statement runs in. Timestamps and transactions are taken when first asked for, never before: a
-/// SELECT of constants costs nothing, a point read outside a transaction no timestamp.
-pub struct StatementTxn {
-    client: Client,
-    /// The open transaction of a session inside BEGIN or with autocommit off; for a lone statement, its own.
-    txn: Arc<OnceCell<Transaction>>,
-    options: TxnOptions,
-    isolation: Isolation,
-    /// Whether the transaction outlives the statement.
-    explicit: bool,
-    /// The statement may write while it still reads: it does not see what it has written itself.
-    writes: bool,
-    read_only: bool,
-    /// How old the data may be that a lone SELECT reads, in seconds.
-    staleness_s: u64,
-    view: OnceCell<ReadView>,
-    current_view: OnceCell<ReadView>,
-}
-
-impl StatementTxn {
-    /// For those who look on: it does not keep the transaction alive.
-    pub fn watched(&self) -> std::sync::Weak<OnceCell<Transaction>> {
-        Arc::downgrade(&self.txn)
-    }
-
-    /// A lone statement's: its transaction is begun on the first write and committed by the session when it ends.
-    pub fn autocommit(client: Client, mode: TxnMode, read_only: bool) -> StatementTxn {
-        StatementTxn {
-            client,
-            txn: Arc::default(),
-            options: TxnOptions { mode, autocommit: true, ..TxnOptions::default() },
-            isolation: Isolation::RepeatableRead,
-            explicit: false,
-            writes: true,
-            read_only,
-            staleness_s: 0,
-            view: OnceCell::new(),
-            current_view: OnceCell::new(),
-        }
-    }
-
-    /// A statement's within the session's open transaction.
-    pub fn within(
-        client: Client,
-        txn: Arc<OnceCell<Transaction>>,
-        options: TxnOptions,
-        isolation: Isolation,
-        read_only: bool,
-        writes: bool,
-    ) -> StatementTxn {
-        StatementTxn {
-            client,
-            txn,
-            options,
-            isolation,
-            explicit: true,
-            writes,
-            read_only,
-            staleness_s: 0,
-            view: OnceCell::new(),
-            current_view: OnceCell::new(),
-        }
-    }
-
-    /// The same for a lone statement that writes and must find at its end what it has read.
-    #[must_use]
-    pub fn serializable(mut self) -> StatementTxn {
-        self.options.serializable = true;
-        self
-    }
-
-    /// The same for a lone statement, with reads of these peers, and of data that may be so old.
-    #[must_use]
-    pub fn read_from(mut self, from: ReadFrom, staleness_s: u64) -> StatementTxn {
-        self.options.read_from = from;
-        self.staleness_s = staleness_s;
-        self
-    }
-
-    /// For another try of a lone statement: nothing is written yet, its locks are still there, and its views are new.
-    pub fn again(&self) -> StatementTxn {
-        if let Some(txn) = self.txn.get() {
-            txn.undo_writes();
-        }
-        StatementTxn {
-            client: self.client.clone(),
-            txn: Arc::clone(&self.txn),
-            options: self.options.clone(),
-            view: OnceCell::new(),
-            current_view: OnceCell::new(),
-            ..*self
-        }
-    }
-
-    fn view_of(&self, txn: &Transaction, ts: Timestamp) -> ReadView {
-        match (self.explicit, self.writes) {
-            // Whatever its transaction has written, it has written itself.
-            (false, _) if !self.options.serializable => {
-                self.client.snapshot(ts).read_from(self.options.read_from).into()
-            }
-            (true, false) => txn.view(ts),
-            _ => txn.view(ts).before_statement(),
-        }
-    }
-
-    /// Whether the transaction outlives the statement (BEGIN, or autocommit off).
-    pub fn is_explicit(&self) -> bool {
-        self.explicit
-    }
-
-    /// Whether what is read is locked although no statement asks for it.
-    pub fn locks_reads(&self) -> bool {
-        self.explicit && !self.read_only && self.isolation == Isolation::Serializable
-    }
-
-    /// The same, whose commit waits so long for others' locks.
-    #[must_use]
-    pub fn waiting(mut self, lock_wait_ms: u64) -> StatementTxn {
-        self.options.lock_wait_ms = Some(lock_wait_ms);
-        self
-    }
-
-    /// Whether what is not there is locked, too: nobody can insert it then.
-    pub fn locks_absent(&self) -> bool {
-        self.isolation != Isolation::ReadCommitted
-    }
-
-    /// Whether writes lock the keys first.
-    pub fn is_pessimistic(&self) -> bool {
-        self.options.mode == TxnMode::Pessimistic
-    }
-
-    /// Whether what was read is checked when the transaction ends.
-    pub fn is_serializable(&self) -> bool {
-        self.options.serializable
-    }
-
-    /// The transaction, begun if it is not yet. Writes and locks go through it; refused when it is READ ONLY.
-    pub async fn transaction(&self) -> Result<&Transaction> {
-        if self.read_only {
-            return Err(Error::ReadOnlyTransaction);
-        }
-        self.begun().await
-    }
-
-    /// The same to write a table: temporary ones may be written in a READ ONLY transaction, too.
-    pub async fn transaction_for(&self, table: TableId) -> Result<&Transaction> {
-        if table.is_temporary() { self.begun().await } else { self.transaction().await }
-    }
-
-    async fn begun(&self) -> Result<&Transaction> {
-        self.txn.get_or_try_init(|| async { Ok(self.client.begin(self.options.clone()).await?) }).await
-    }
-
-    /// The transaction if it has begun.
-    pub fn begun_transaction(&self) -> Option<&Transaction> {
-        self.txn.get()
-    }
-
-    /// What a plain SELECT reads: one consistent view for the whole statement, own writes over it.
-    pub async fn read_view(&self) -> Result<ReadView> {
-        let view = self.view.get_or_try_init(|| async {
-            if !self.explicit && self.txn.get().is_none() && !self.options.serializable {
-                let now = self.client.timestamp().await?;
-                if self.staleness_s > 0 {
-                    let past = now.physical_ms().saturating_sub(self.staleness_s * 1000);
-                    let past = self.client.snapshot(Timestamp::compose(past, 0));
-                    return Ok(past.read_from(ReadFrom::Stale).into());
-                }
-                return Ok::<_, Error>(self.client.snapshot(now).read_from(self.options.read_from).into());
-            }
-            let txn = self.begun().await?;
-            let ts = match self.isolation {
-                Isolation::RepeatableRead | Isolation::Serializable => txn.start_ts().await?,
-                Isolation::ReadCommitted => self.client.timestamp().await?,
-            };
-            Ok(self.view_of(txn, ts))
-        });
-        Ok(view.await?.clone())
-    }
-
-    /// What a read of one single key may use instead of [`StatementTxn::read_view`] when the statement is nothing but
-    /// that read: the newest committed version, without asking for a timestamp. `None` inside a transaction.
-    pub fn newest_view(&self) -> Option<ReadView> {
-        let lone = !self.explicit && self.txn.get().is_none() && self.staleness_s == 0;
-        let lone = lone && !self.options.serializable;
-        lone.then(|| self.client.snapshot(Timestamp::MAX).read_from(self.options.read_from).into())
-    }
-
-    /// What UPDATE, DELETE and SELECT … FOR UPDATE read: the newest committed data in a pessimistic transaction (a
-    /// fresh for_update_ts, taken once per statement), the transaction's snapshot in an optimistic one; own writes over it.
-    pub async fn current_view(&self) -> Result<ReadView> {
-        let view = self.current_view.get_or_try_init(|| async {
-            let txn = self.begun().await?;
-            let ts = match self.is_pessimistic() {
-                true => txn.refresh_for_update_ts().await?,
-                false => txn.start_ts().await?,
-            };
-            Ok::<_, Error>(self.view_of(txn, ts).read_from(ReadFrom::Leader))
-        });
-        Ok(view.await?.clone())
     }
 }
 

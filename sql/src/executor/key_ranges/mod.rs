@@ -3,16 +3,20 @@
 //! A condition on one key column is a set of intervals of that column's encoded bytes, which order as the values do; sets are
 //! intersected and united as bytes. Points of leading columns become prefixes; the last column's intervals end the keys.
 
+mod place;
+
 use std::collections::VecDeque;
 
 use rutile_client::KeyRange;
 use rutile_expr::func::like::Pattern;
 use rutile_expr::index_key::{self, KeyPart};
 use rutile_expr::types::field_type::Family;
-use rutile_expr::types::{Datum, Decimal, Duration, FieldType, MysqlType, Time};
+use rutile_expr::types::{Datum, FieldType};
 use rutile_expr::{EvalContext, Expr};
 use rutile_proto::codec;
 
+pub use self::place::point_value;
+use self::place::{Place, place_of};
 use super::partitions;
 use crate::catalog::model::{ColumnId, HandleKind, IndexColumnInfo, IndexInfo, TableInfo};
 use crate::error::Result;
@@ -260,16 +264,6 @@ impl Interval {
     fn is_point(&self) -> bool {
         !self.low.after && self.high.after && self.low.bytes == self.high.bytes && !self.low.bytes.is_empty()
     }
-}
-
-/// How a value stands to the values a key column can hold.
-enum Place {
-    Null,
-    Exact(Datum),
-    /// Between this one and the next.
-    JustAbove(Datum),
-    BelowAll,
-    AboveAll,
 }
 
 fn ranges(
@@ -528,78 +522,6 @@ fn united(mut intervals: Vec<Interval>) -> Vec<Interval> {
         }
     }
     out
-}
-
-/// A value among those of a type. The optimizer lets only comparable families come here.
-fn place_of(value: Datum, ty: &FieldType) -> Place {
-    match (ty.family(), value) {
-        (_, Datum::Null) => Place::Null,
-        (Family::Int, value) => int_place(value, ty),
-        (Family::Decimal, Datum::Decimal(value)) => decimal_place(value, ty),
-        (Family::Decimal, Datum::Int(value)) => decimal_place(Decimal::from_i128(value.into(), 0), ty),
-        (Family::Decimal, Datum::UInt(value)) => decimal_place(Decimal::from_i128(value.into(), 0), ty),
-        (Family::Time, Datum::Time(value)) => {
-            let floor = if ty.tp == MysqlType::Date { value.to_date() } else { value.truncate(ty.fsp()) };
-            place(Datum::Time(floor), floor == Time(value.0))
-        }
-        (Family::Duration, Datum::Duration(value)) => {
-            let unit = 10i64.pow(6 - u32::from(ty.fsp()));
-            let floor = Duration(value.0.div_euclid(unit) * unit);
-            place(Datum::Duration(floor), floor == value)
-        }
-        (_, value) => Place::Exact(value),
-    }
-}
-
-fn place(floor: Datum, exact: bool) -> Place {
-    if exact { Place::Exact(floor) } else { Place::JustAbove(floor) }
-}
-
-fn int_place(value: Datum, ty: &FieldType) -> Place {
-    let (floor, exact) = match value {
-        Datum::Int(v) => (i128::from(v), true),
-        Datum::UInt(v) => (i128::from(v), true),
-        Datum::Decimal(v) => {
-            let floor = v.floor();
-            let exact = floor == v;
-            match floor.rescale(0).unscaled_i128() {
-                Some(floor) => (floor, exact),
-                None if v.is_negative() => return Place::BelowAll,
-                None => return Place::AboveAll,
-            }
-        }
-        other => return Place::Exact(other),
-    };
-    let (min, max) = if ty.unsigned { (0, i128::from(u64::MAX)) } else { (i64::MIN.into(), i64::MAX.into()) };
-    match floor {
-        floor if floor < min => Place::BelowAll,
-        floor if floor > max => Place::AboveAll,
-        floor if ty.unsigned => place(Datum::UInt(floor as u64), exact),
-        floor => place(Datum::Int(floor as i64), exact),
-    }
-}
-
-fn decimal_place(value: Decimal, ty: &FieldType) -> Place {
-    let max = Decimal::max(ty.flen, ty.decimals);
-    let floor = value.truncate(ty.decimals.into()).rescale(ty.decimals);
-    let exact = floor == value;
-    // Truncation goes towards zero: below zero that is up.
-    let floor = match value.is_negative() && !exact {
-        true => floor.sub(&Decimal::from_i128(1, ty.decimals)).unwrap_or(floor),
-        false => floor,
-    };
-    if floor.fits(ty.flen) {
-        return place(Datum::Decimal(floor), exact);
-    }
-    if max.is_negative() || value.is_negative() { Place::BelowAll } else { Place::AboveAll }
-}
-
-/// The value of one key column for a point get: `None` when no row can have it.
-pub fn point_value(value: Datum, ty: &FieldType) -> Option<Datum> {
-    match place_of(value, ty) {
-        Place::Exact(value) => Some(value),
-        _ => None,
-    }
 }
 
 #[cfg(test)]

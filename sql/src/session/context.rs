@@ -1,0 +1,110 @@
+//! What a session gives a statement to run with.
+
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Arc, OnceLock};
+
+use parking_lot::Mutex;
+use rutile_expr::{EvalContext, Memory, OnBadValue};
+use tokio_util::sync::CancellationToken;
+
+use super::instance::now_micros;
+use super::variables::Derived;
+use super::{Request, Session};
+use crate::catalog::model::InfoSchema;
+use crate::context::{Effects, Settings, StatementContext, StatementTxn};
+
+impl Session {
+    /// What one execution of a statement knows.
+    pub(super) fn context(
+        &self,
+        txn: StatementTxn,
+        request: &Request,
+        strict: bool,
+        cancel: CancellationToken,
+    ) -> StatementContext {
+        let settings = self.settings();
+        let strict = strict && settings.sql_mode.is_strict();
+        let memory = Arc::new(Memory::within(&self.instance.memory, settings.memory_quota_bytes));
+        let eval = EvalContext {
+            sql_mode: settings.sql_mode,
+            time_zone: settings.time_zone.clone(),
+            now_micros: settings.timestamp_micros.unwrap_or_else(now_micros),
+            params: request.params.clone(),
+            on_bad_value: if strict { OnBadValue::Fail } else { OnBadValue::Warn },
+            warnings: Arc::clone(&self.warnings),
+            user_vars: Arc::clone(&self.user_vars),
+            connection: Arc::clone(&self.info),
+            connection_collation: settings.connection_collation,
+            client_charset: settings.client_charset,
+            last_insert_id: Arc::clone(&self.state.last_insert_id),
+            found_rows: self.found_rows,
+            row_count: self.row_count,
+            div_precision_increment: settings.div_precision_increment,
+            group_concat_max_len: settings.group_concat_max_len,
+            max_allowed_packet: settings.max_allowed_packet,
+            default_week_format: settings.default_week_format,
+            time_names: settings.plan.time_names,
+            cipher_mode: settings.cipher_mode,
+            killed: Arc::clone(&self.connection.killed),
+            stage: Arc::clone(&self.connection.stage),
+            memory: Arc::clone(&memory),
+            sequence: AtomicU64::new(0),
+            param_embedded: AtomicBool::new(false),
+            named_locks: Some(Arc::clone(&self.named_locks) as _),
+            server: Some(Arc::clone(&self.state) as _),
+            query_attributes: Arc::clone(&request.attributes),
+        };
+        StatementContext {
+            connection_id: self.connection.id,
+            client: self.client.clone(),
+            catalog: Some(Arc::clone(&self.instance.catalog)),
+            temporary: Arc::clone(&self.temporary),
+            locks: self.lock_holder(),
+            lapses: self.instance.catalog.lease().lapses,
+            schema: self.schema(),
+            database: self.database.clone(),
+            text: request.text.clone(),
+            eval: Arc::new(eval),
+            txn,
+            environment: Arc::clone(&self.state) as _,
+            memory,
+            settings: self.executor_settings(&settings),
+            effects: Effects::default(),
+            cancel,
+            local_files: request.local_files.clone(),
+            statistics: Arc::clone(&self.instance.statistics),
+            earlier_statistics: Mutex::default(),
+            written: Mutex::default(),
+            used: OnceLock::new(),
+            rules: OnceLock::new(),
+        }
+    }
+
+    /// The schema of the next statement.
+    pub(super) fn schema(&self) -> Arc<InfoSchema> {
+        let current = self.instance.catalog.snapshot();
+        self.temporary.over(match &self.open {
+            Some(open) => open.schema(current),
+            None => current,
+        })
+    }
+
+    fn executor_settings(&self, settings: &Derived) -> Settings {
+        Settings {
+            lock_wait_timeout_ms: settings.lock_wait_timeout_ms,
+            table_wait_timeout_ms: settings.table_wait_timeout_ms,
+            plan: Arc::clone(&settings.plan),
+            auto_increment: settings.auto_increment,
+            foreign_key_checks: settings.foreign_key_checks,
+            unique_checks: settings.unique_checks,
+            coprocessor: settings.coprocessor,
+            result_cache: settings.result_cache,
+            scan_concurrency: settings.scan_concurrency,
+            memory_quota_bytes: settings.memory_quota_bytes,
+            recursion_depth_max: settings.recursion_depth_max,
+            found_rows: self.count_found,
+            secure_file_priv: self.instance.config.secure_file_priv.clone(),
+            local_infile: true,
+        }
+    }
+}
