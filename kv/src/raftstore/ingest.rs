@@ -20,6 +20,8 @@ use crate::engine::{Cf, Engine, Error, IterOptions, Result};
 
 /// After so long nobody will ask for a file any more.
 const UNUSED_MAX: Duration = Duration::from_secs(3600);
+/// So long after its start a store has the entries that it missed.
+const CATCHING_UP: Duration = Duration::from_secs(600);
 /// Log read at a time.
 const LOG_PAGE_BYTES: usize = 1 << 20;
 
@@ -60,10 +62,14 @@ impl IngestedFiles {
     pub(super) fn remove_flushed(&self, ctx: &StoreContext) -> Result<()> {
         // Not in the loop's head: the lock would be held all through it.
         let all = std::mem::take(&mut *self.0.lock());
+        let mut ended = ahash::AHashSet::new();
         for ingested in all {
-            if flushed_index(ctx, ingested.region_id)? < ingested.index
-                && ctx.registry.get(ingested.region_id).is_some()
-            {
+            if ctx.registry.get(ingested.region_id).is_none() {
+                // Until the region's end is flushed, a restart brings it back.
+                if ended.insert(ingested.region_id) {
+                    ctx.engine.flush()?;
+                }
+            } else if flushed_index(ctx, ingested.region_id)? < ingested.index {
                 self.add(ingested);
                 continue;
             }
@@ -75,16 +81,21 @@ impl IngestedFiles {
     }
 }
 
-/// Removes files that no entry names which is, or may yet be, applied again; `all`: also young ones, which somebody may be about to name.
-pub(super) fn remove_unused(ctx: &StoreContext, all: bool) -> Result<()> {
+/// Removes files that no entry names which is, or may yet be, applied again. `at_start`: only unfinished ones, as another store's
+/// log may name the others.
+pub(super) fn remove_unused(ctx: &StoreContext, at_start: bool) -> Result<()> {
     let Ok(entries) = std::fs::read_dir(dir(&ctx.engine)) else { return Ok(()) };
     for entry in entries.flatten() {
         let written = entry.metadata().and_then(|meta| meta.modified()).ok();
         let age = written.and_then(|at| SystemTime::now().duration_since(at).ok()).unwrap_or_default();
-        if !all && age < UNUSED_MAX {
+        let name = entry.file_name().to_string_lossy().into_owned();
+        let is_due = match at_start {
+            true => !name.ends_with(".sst"),
+            false => age >= UNUSED_MAX && ctx.clock.now() >= CATCHING_UP,
+        };
+        if !is_due {
             continue;
         }
-        let name = entry.file_name().to_string_lossy().into_owned();
         let region_id = name.split_once('-').and_then(|(region, _)| region.parse().ok());
         let named = match region_id {
             Some(region_id) if name.ends_with(".sst") => is_named(ctx, region_id, &name)?,

@@ -224,6 +224,8 @@ impl RaftStore {
             }
             ingest::check_file(&self.ctx.engine, meta).map_err(|e| region_error::other(e.to_string()))?;
         }
+        // A read waits until earlier leaders' entries are applied here: so one peer at least has all files that the log names.
+        self.snapshot(ctx).await?;
         let version = region.region_epoch.unwrap_or_default().version;
         let data = command::encode_ingest(version, &IngestCommand { files });
         let (tx, rx) = oneshot::channel();

@@ -94,13 +94,13 @@ async fn files_outlive_a_crash_before_the_flush() {
         .await;
     assert!((0..1000).all(|i| has(&store, i)));
     assert_eq!(store.get(b"memory").await.as_deref(), Some(&b"2"[..]));
-    assert_eq!(files_of(&config), 2, "those that the log names are kept, the others are not");
+    assert_eq!(files_of(&config), 4, "an entry that has not come yet may name the others");
     // Once more is no harm.
     ingest(&store, &region, files).await.unwrap();
     store.engine.flush().unwrap();
+    wait_until("flushed files go", || files_of(&config) == 2).await;
     store.crash().await;
     let store = TestStore::start(&config, &pd).await;
-    assert_eq!(files_of(&config), 0);
     assert!((0..1000).all(|i| has(&store, i)));
     store.close().await;
 }

@@ -73,6 +73,13 @@ impl Peer {
         if self.raft.raft.has_pending_conf() || !self.raft.raft.commit_to_current_term() {
             return Err(region_error::other("a change of members is on its way"));
         }
+        // Nobody campaigns with a change of members before it: most must be sure to get past this one.
+        let voters = || self.region.peers.iter().filter(|p| p.role() != PeerRole::Learner);
+        if !changes.is_empty()
+            && 2 * voters().filter(|p| self.may_need_snapshot(p)).count() >= voters().count()
+        {
+            return Err(region_error::other("too many peers may not be able to apply the log"));
+        }
         let after = change_members(&self.region, changes).map_err(region_error::other)?;
         // A leader that removes itself would leave the region without one.
         match after.peers.iter().find(|p| p.id == self.peer.id).map(metapb::Peer::role) {

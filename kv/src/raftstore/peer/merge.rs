@@ -103,6 +103,9 @@ impl Peer {
             "the members are changing"
         } else if raft.lead_transferee.is_some() || !raft.commit_to_current_term() {
             "the leader is changing"
+        } else if region.peers.iter().any(|peer| self.may_need_snapshot(peer)) && !planted!(MergeUnapplied) {
+            // A source gives no snapshot, and the target would wait for ever.
+            "a peer may not be able to apply the log"
         } else {
             let min_index = raft.prs().iter().map(|(_, p)| p.matched).min().unwrap_or(0);
             let first = self.raft.store().truncated().index;

@@ -120,6 +120,17 @@ impl Peer {
         }
     }
 
+    /// A member says how far it has applied the log.
+    pub(crate) fn note_applied(&mut self, peer_id: u64, index: u64) {
+        match self.applied_by.iter_mut().find(|(id, _)| *id == peer_id) {
+            Some((_, known)) => *known = index,
+            None => {
+                self.applied_by.retain(|(id, _)| self.region.peers.iter().any(|p| p.id == *id));
+                self.applied_by.push((peer_id, index));
+            }
+        }
+    }
+
     fn address(&self, peer_id: u64) -> Option<metapb::Peer> {
         self.region.peers.iter().chain(&self.senders).find(|p| p.id == peer_id).copied()
     }
@@ -127,6 +138,7 @@ impl Peer {
     pub(super) fn to_raft_message(&self, message: &Message) -> Option<RaftMessage> {
         let to_peer = self.address(message.to)?;
         let mut out = wrap(&self.region, self.peer, to_peer, message)?;
+        out.applied_index = self.handle.applied_index();
         if is_initial(message) {
             out.start_key = self.region.start_key.clone();
             out.end_key = self.region.end_key.clone();

@@ -91,6 +91,8 @@ pub(crate) struct Peer {
     voteless_ticks: usize,
     /// When members were heard of last; a leader's.
     heard: Vec<(u64, Duration)>,
+    /// How far members have applied the log, as they said last.
+    applied_by: Vec<(u64, u64)>,
     /// No lease before: a member was asked to take over, which may still happen.
     lease_after: Option<Duration>,
     leaderless_since: Option<Duration>,
@@ -187,6 +189,7 @@ impl Peer {
             voteless_ticks: 0,
             luck: Luck::new(ctx.seed ^ peer.id),
             heard: Vec::new(),
+            applied_by: Vec::new(),
             lease_after: None,
             leaderless_since: None,
             sleep: sleep::Sleep::default(),

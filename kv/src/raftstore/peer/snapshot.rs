@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use prost::Message as _;
-use raft::Ready;
-use raft::eraftpb::{Entry, Message};
+use raft::eraftpb::{Entry, Message, MessageType};
+use raft::{GetEntriesContext, Ready};
 use rutile_proto::metapb::{self, PeerRole};
 use rutile_proto::raft_serverpb::{RaftSnapshotData, RaftTruncatedState};
 
@@ -12,10 +12,14 @@ use super::{Peer, sound};
 use crate::engine::{Error, RaftLogBatch, Result};
 use crate::raftstore::api::RegionEvent;
 use crate::raftstore::apply::ApplyMsg;
+use crate::raftstore::command::{KIND_COMMIT_MERGE, KIND_INGEST};
 use crate::raftstore::context::StoreContext;
 use crate::raftstore::messages::{RegionTask, SnapshotTask, StoreMsg};
 use crate::raftstore::registry::RegionHandle;
 use crate::raftstore::snapshot::SnapshotFiles;
+
+/// Entries that a leader looks through for what a member may be unable to apply.
+const UNAPPLIED_MAX: u64 = 1024;
 
 fn index_and_term(message: &Message) -> (u64, u64) {
     let metadata = message.get_snapshot().get_metadata();
@@ -97,6 +101,43 @@ impl Peer {
         }
     }
 
+    /// As the leader: whether a member has entries before it that it may be unable to apply.
+    pub(super) fn may_need_snapshot(&self, member: &metapb::Peer) -> bool {
+        let applied = match self.applied_by.iter().find(|(id, _)| *id == member.id) {
+            _ if member.id == self.peer.id => self.handle.applied_index(),
+            // All have applied everything before they fall asleep.
+            _ if self.is_asleep() => return false,
+            // Stores of release 0.1 do not tell.
+            Some((_, 0)) => return false,
+            Some((_, index)) => *index,
+            None => return true,
+        };
+        let log = &self.raft.raft.raft_log;
+        if applied + 1 < log.first_index() || applied + UNAPPLIED_MAX < log.last_index() {
+            return true;
+        }
+        let may_stop = |entry: &Entry| matches!(entry.data.first(), Some(&(KIND_INGEST | KIND_COMMIT_MERGE)));
+        log.entries(applied + 1, None, GetEntriesContext::empty(false))
+            .map_or(true, |left| left.iter().any(may_stop))
+    }
+
+    /// Who asks for a snapshot refuses all appends; but the leader can make none before it knows that these entries are committed.
+    fn acknowledge_again(&mut self) {
+        let raft = &mut self.raft.raft;
+        let index = raft.raft_log.persisted;
+        if raft.leader_id != raft::INVALID_ID && raft.raft_log.match_term(index, raft.term) {
+            let (from, to, term) = (raft.id, raft.leader_id, raft.term);
+            raft.msgs.push(Message {
+                msg_type: MessageType::MsgAppendResponse,
+                from,
+                to,
+                term,
+                index,
+                ..Default::default()
+            });
+        }
+    }
+
     /// An entry cannot be applied here.
     pub(crate) fn need_snapshot(&mut self) {
         self.needs_snapshot = true;
@@ -114,6 +155,7 @@ impl Peer {
                 // Who waits for a snapshot takes no entries, of which a new leader may need one to be committed before it can make any.
                 self.raft.raft.pending_request_snapshot = raft::INVALID_INDEX;
             }
+            self.acknowledge_again();
             if let Err(error) = self.raft.request_snapshot() {
                 tracing::debug!(region_id = self.region.id, %error, "no snapshot could be asked for");
             }
@@ -121,9 +163,15 @@ impl Peer {
         }
         let raft = &self.raft.raft;
         let last = raft.raft_log.last_index();
-        let other = raft.prs().iter().find(|(id, progress)| **id != self.peer.id && progress.matched == last);
-        let to = other.and_then(|(id, _)| self.region.peers.iter().find(|p| p.id == *id)).copied();
-        if let Some(to) = to.filter(|to| to.role() == PeerRole::Voter && raft.lead_transferee.is_none()) {
+        let can_lead = |p: &&metapb::Peer| {
+            p.id != self.peer.id
+                && p.role() == PeerRole::Voter
+                && raft.prs().get(p.id).is_some_and(|progress| progress.matched == last)
+        };
+        let others: Vec<_> = self.region.peers.iter().filter(can_lead).copied().collect();
+        if !others.is_empty() && raft.lead_transferee.is_none() {
+            // Not always the same: it may need a snapshot, too.
+            let to = others[self.luck.below(others.len() as u64) as usize];
             self.transfer_leader(ctx, &to);
         }
     }

@@ -4,11 +4,14 @@ use std::sync::Arc;
 
 use raft::eraftpb::ConfChangeType::{AddLearnerNode, AddNode, RemoveNode};
 use rand::Rng;
+use rand::seq::SliceRandom;
+use rutile_proto::import_sstpb::{Pair, SstMeta, WriteBatch};
 use rutile_proto::metapb::{self, PeerRole};
 
 use super::clients::{REGISTERS_MAX, key_of};
 use super::net::Noise;
 use super::world::{MS, World};
+use crate::import::Importer;
 use crate::raftstore::RaftKv;
 use crate::raftstore::apply::members::is_joint;
 use crate::raftstore::worker::log_gc;
@@ -21,6 +24,39 @@ impl World {
             4..8 => self.merge(),
             _ => self.transfer(),
         }
+    }
+
+    /// Table files come in while regions change and things go wrong.
+    pub(super) fn fill(&mut self) {
+        match self.rng.random_range(0..10) {
+            0..3 => self.ingest(),
+            3..8 => self.reshape(),
+            _ => self.disturb(),
+        }
+    }
+
+    /// As a client does whose file has reached only just most stores of a region.
+    fn ingest(&mut self) {
+        let key = self.any_key();
+        let Some((leader, region)) = self.leader(&key) else { return };
+        let mut others: Vec<usize> = region.peers.iter().map(|p| self.index_of(p.store_id)).collect();
+        others.retain(|i| *i != leader && self.store(*i).is_some());
+        others.shuffle(&mut self.rng);
+        let Some(others) = others.get(..region.peers.len() / 2) else { return };
+        self.note("ingest", &[region.id]);
+        let uuid = self.now.to_be_bytes().to_vec().into();
+        let meta =
+            SstMeta { uuid, region_id: region.id, region_epoch: region.region_epoch, ..Default::default() };
+        let batch = WriteBatch { commit_ts: self.now, pairs: vec![Pair { key, value: "filed".into() }] };
+        let write = |i: usize| {
+            let importer = Importer::new(Arc::clone(self.store(i).expect("runs")));
+            importer.write(&meta, [batch.clone()].into_iter()).expect("a file can be written")
+        };
+        others.iter().for_each(|i| drop(write(*i)));
+        let (files, store) = (write(leader), Arc::clone(self.store(leader).expect("runs")));
+        self.ask(leader, format!("ingest {}", region.id), async move {
+            drop(store.ingest(&store.context_of(&region), files).await)
+        });
     }
 
     /// A log is cut off, or a store crashes.

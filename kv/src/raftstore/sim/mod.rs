@@ -27,6 +27,8 @@ pub(crate) enum Bug {
     AnswerBeforeSync,
     /// Entries of an old epoch are applied.
     ForgetEpoch,
+    /// A merge begins although a peer of the source may lack a table file.
+    MergeUnapplied,
 }
 
 /// What unwinds a step in which its store crashes.

@@ -118,6 +118,7 @@ fn a_crash_at_any_edge_loses_nothing() {
 
 /// What happens, and in which part of all turns.
 const RESHAPE: (f64, fn(&mut World)) = (0.1, World::reshape);
+const FILL: (f64, fn(&mut World)) = (0.1, World::fill);
 const WRECK: (f64, fn(&mut World)) = (0.03, World::wreck);
 
 /// Many clients while the same kind of thing happens again and again, then the checks.
@@ -144,6 +145,13 @@ fn regions_change_under_load() {
     }
 }
 
+#[test]
+fn peers_that_lack_table_files_catch_up() {
+    for seed in seeds("1-6,181,227") {
+        replayable(seed, || crowd(seed, None, FILL));
+    }
+}
+
 /// Whether a bug is noticed with one of twenty seeds, where nothing is amiss without it.
 fn is_found(bug: Bug, disturb: (f64, fn(&mut World))) -> bool {
     (2..=20).any(|seed| {
@@ -164,4 +172,9 @@ fn what_is_acknowledged_too_early_is_noticed() {
 #[test]
 fn entries_of_old_epochs_are_noticed() {
     assert!(is_found(Bug::ForgetEpoch, RESHAPE));
+}
+
+#[test]
+fn a_merge_that_waits_for_ever_is_noticed() {
+    assert!(is_found(Bug::MergeUnapplied, FILL));
 }

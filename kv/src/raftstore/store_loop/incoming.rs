@@ -75,6 +75,7 @@ impl StoreLoop {
             peer.send_gone(&self.ctx, from);
             return;
         }
+        peer.note_applied(from.id, message.applied_index);
         if raft.get_msg_type() == MessageType::MsgSnapshot {
             peer.step_snapshot(&self.ctx, &from, raft);
         } else {
