@@ -40,7 +40,7 @@ const FILL_BYTES_MAX: usize = 512 << 10;
 /// What an entry takes beside its key and value.
 const ENTRY_BYTES: usize = 160;
 /// New keys of one batch that are taken in.
-const NEW_KEYS_MAX: usize = 256;
+const NEW_KEYS_MAX: usize = if cfg!(test) { 2 } else { 256 };
 /// A region is worth it after so many reads.
 const READS_BEFORE: u32 = if cfg!(test) { 1 } else { 32 };
 /// Regions that nobody has read for so long make room for others.
@@ -486,8 +486,10 @@ impl VersionCache {
         let on_their_way = state.changes.iter().map(|(key, _)| key);
         let changed: Vec<CacheKey> = state.changed.iter().chain(on_their_way).cloned().collect();
         for key in changed.into_iter().filter(|key| key[..] >= *from && key[..] < piece.to[..]) {
-            let entry = state.entries.entry(key).or_insert_with(|| bound(true));
+            state.bytes -= state.entries.get(&key).map_or(0, |entry| entry.bytes(&key));
+            let entry = state.entries.entry(key.clone()).or_insert_with(|| bound(true));
             (entry.known, entry.locked) = (Known::Nothing, false);
+            state.bytes += entry.bytes(&key);
         }
         self.shared.resize(before, state.bytes);
     }

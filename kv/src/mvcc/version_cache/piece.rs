@@ -11,8 +11,8 @@ use crate::mvcc::write::{WriteRef, WriteType};
 use crate::mvcc::{Result, STEPS_BEFORE_SEEK_MAX};
 use crate::raftstore::{RegionIterator, RegionSnapshot};
 
-/// It has so many keys.
-const KEYS_MAX: usize = 512;
+/// It has so many keys; in tests so few that pieces meet everywhere.
+const KEYS_MAX: usize = if cfg!(test) { 3 } else { 512 };
 /// Longer values stay in the engine.
 const VALUE_LEN_MAX: usize = 4 << 10;
 
@@ -33,13 +33,18 @@ impl Piece {
             upper: upper.to_vec(),
             ..IterOptions::default()
         };
-        let mut cursor = snapshot.iter(Cf::Write, bounds(to));
+        let mut cursor = snapshot.iter(Cf::Write, bounds(&past_versions(to)));
         let mut arena = Arena::default();
         let (mut entries, mut bytes, mut removed_at) = (Vec::new(), 0, Timestamp::ZERO);
         let mut valid = cursor.seek_to_first()?;
         let (mut key, mut keys) = (CacheKey::new(), 0);
         while valid && keys < KEYS_MAX && bytes < FILL_BYTES_MAX {
             key = split_ts(cursor.key())?.0.into();
+            // A place right behind a key is still before that key's versions.
+            if key[..] < *from {
+                valid = leave(&mut cursor, &key)?;
+                continue;
+            }
             keys += 1;
             let newest_ts = split_ts(cursor.key())?.1;
             match newest(&mut cursor, snapshot, &key, &mut arena)? {
@@ -78,6 +83,14 @@ impl Piece {
             entries.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
         }
         Ok(Piece { entries, to, ends_region, removed_at })
+    }
+}
+
+/// A place among keys as a bound among their versions. Keys in PD form never end with a zero; what is [`behind`] one does.
+fn past_versions(place: &[u8]) -> Vec<u8> {
+    match place.iter().rposition(|byte| *byte != 0) {
+        Some(last) if last + 1 < place.len() => [&place[..=last], &[0xff; 9]].concat(),
+        _ => place.to_vec(),
     }
 }
 
