@@ -157,7 +157,7 @@ impl Applier {
 
     /// The region waits with an entry and all that follow.
     pub(super) fn pause(&mut self, mut delegate: Box<Delegate>, rest: ApplyTask) {
-        tracing::info!(region_id = delegate.region.id, "waits before an entry that cannot be applied yet");
+        tracing::debug!(region_id = delegate.region.id, "waits before an entry that cannot be applied yet");
         delegate.waiting = Some(VecDeque::from([rest]));
         self.delegates.insert(delegate.region.id, delegate);
     }

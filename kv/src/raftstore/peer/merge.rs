@@ -130,8 +130,11 @@ impl Peer {
         self.reads.fail_all(&region_error::merging(self.region.id));
     }
 
-    /// A snapshot says how the region went on.
-    pub(super) fn forget_merge(&mut self) {
+    /// A snapshot says how the region went on. A target that waits has to ask anew.
+    pub(super) fn forget_merge(&mut self, ctx: &StoreContext) {
+        if let Some(region_id) = self.merge.as_ref().and_then(|merge| merge.waiting) {
+            let _ = ctx.applier_of(region_id).send(ApplyMsg::Resume { region_id });
+        }
         (self.merge, self.prepares, self.merging_source) = (None, 0, None);
         self.needs_snapshot = false;
         self.splits = 0;

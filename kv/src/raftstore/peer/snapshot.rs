@@ -212,7 +212,7 @@ impl Peer {
             ctx.registry.reserve(old.id, &old.start_key, &old.end_key);
         }
         self.members_at.clear();
-        self.forget_merge();
+        self.forget_merge(ctx);
         self.fail_proposals_before(task.index, task.term);
         let _ = ctx.applier_of(self.region.id).send(ApplyMsg::Snapshot(task));
     }

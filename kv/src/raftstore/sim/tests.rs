@@ -147,7 +147,7 @@ fn regions_change_under_load() {
 
 #[test]
 fn peers_that_lack_table_files_catch_up() {
-    for seed in seeds("1-6,181,227") {
+    for seed in seeds("1-6,181,227,818") {
         replayable(seed, || crowd(seed, None, FILL));
     }
 }

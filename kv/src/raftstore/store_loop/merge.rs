@@ -41,12 +41,12 @@ impl StoreLoop {
     /// A target waits for its source.
     pub(super) fn catch_up(&mut self, region_id: u64, target_id: u64, commit: &CommitMergeCommand) {
         match self.peers.get(region_id) {
-            Some(peer) => {
+            Some(peer) if !peer.is_applying() => {
                 peer.catch_up(&self.ctx, target_id, commit);
                 self.mark(region_id);
             }
-            // A split is about to make it: the target looks again after a while.
-            None => self.waiting_targets.push(target_id),
+            // A split or a snapshot is about to make it: the target looks again after a while.
+            _ => self.waiting_targets.push(target_id),
         }
     }
 
