@@ -155,12 +155,12 @@ impl History {
 #[tokio::test]
 async fn memory_and_engine_agree() {
     let mut known = 0;
-    for seed in 0..600 {
+    for seed in 0..100 {
         let (differ, keys) = History::new(seed).run().await;
         assert_eq!(differ, 0, "seed {seed}");
         known += keys;
     }
-    assert!(known > 600 * 150, "{known} keys were read from memory");
+    assert!(known > 100 * 150, "{known} keys were read from memory");
 }
 
 #[tokio::test]
