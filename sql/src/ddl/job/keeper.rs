@@ -91,10 +91,11 @@ async fn adopt(table: TableId, change: TableChange, host: &Host) -> Result<()> {
     let snapshot = client.snapshot(client.timestamp().await?);
     let Some(mut job) = meta::job(&snapshot, id).await? else { return release(table, change, host).await };
     let own = host.catalog.server_id();
+    // Also a job that was another server's meanwhile: its task here has to end first, or both would believe to have it.
+    if host.catalog.has_job(id) {
+        return Ok(());
+    }
     if job.server == own {
-        if host.catalog.has_job(id) {
-            return Ok(());
-        }
         job.state = JobState::RollingBack;
         let fault = Error::internal("the schema change ended with an internal error");
         job.error.get_or_insert_with(|| JobError::of(&fault));
