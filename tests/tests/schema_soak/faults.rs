@@ -1,5 +1,6 @@
 //! Does harm to SQL servers and stores, and undoes it.
 
+use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -12,8 +13,9 @@ use rutile_tests::cluster::{Cluster, Process};
 use crate::Soak;
 
 const TICK: Duration = Duration::from_millis(100);
-/// A server listens before it has read the catalog, in which its former self may have left locks for so long.
-const STARTING: Duration = Duration::from_secs(3);
+/// A server listens before it has read the catalog, for which it may wait for locks of its former self, and for elections.
+const STARTING_MAX: Duration = Duration::from_secs(60);
+const READY: &str = "the SQL server is ready";
 
 /// When the SQL servers were in trouble last.
 pub struct Troubles(Mutex<Vec<Trouble>>);
@@ -60,11 +62,13 @@ pub struct Nemesis {
     soak: Arc<Soak>,
     rng: StdRng,
     harms: Vec<Harm>,
+    /// SQL servers that have not said yet that they are ready, and how long their logs were before.
+    starting: HashMap<usize, usize>,
 }
 
 impl Nemesis {
     pub fn new(cluster: Cluster, soak: Arc<Soak>, rng: StdRng) -> Nemesis {
-        Nemesis { cluster, soak, rng, harms: Vec::new() }
+        Nemesis { cluster, soak, rng, harms: Vec::new(), starting: HashMap::new() }
     }
 
     fn process(&mut self, victim: Victim) -> &mut Process {
@@ -86,6 +90,7 @@ impl Nemesis {
                 next = Instant::now() + Duration::from_millis(self.rng.random_range(ms));
             }
             self.heal(Instant::now())?;
+            self.see_who_is_ready();
         }
         self.heal(Instant::now() + Duration::from_secs(3600))?;
         self.look_for_panics();
@@ -132,17 +137,33 @@ impl Nemesis {
             std::mem::take(&mut self.harms).into_iter().partition(|harm: &Harm| harm.end <= until);
         self.harms = left;
         for harm in over {
+            if let (Victim::Sql(at), true) = (harm.victim, harm.is_killed) {
+                self.starting.insert(at, self.cluster.sql[at].log().len());
+            }
             let process = self.process(harm.victim);
             match harm.is_killed {
                 true => process.restart()?,
                 false => process.signal(Signal::SIGCONT)?,
             }
             if let Victim::Sql(at) = harm.victim {
-                let starting = if harm.is_killed { STARTING } else { Duration::ZERO };
+                let starting = if self.starting.contains_key(&at) { STARTING_MAX } else { Duration::ZERO };
                 self.soak.troubles.set(at, Trouble::Until(Some(Instant::now() + starting)));
             }
         }
         Ok(())
+    }
+
+    /// From then on nothing excuses a server.
+    fn see_who_is_ready(&mut self) {
+        self.starting.retain(|&at, before| {
+            let is_harmed = self.harms.iter().any(|harm| harm.victim == Victim::Sql(at));
+            let is_ready = !is_harmed
+                && self.cluster.sql[at].log().get(*before..).is_some_and(|new| new.contains(READY));
+            if is_ready {
+                self.soak.troubles.set(at, Trouble::Until(Some(Instant::now())));
+            }
+            !is_ready
+        });
     }
 
     fn look_for_panics(&self) {
