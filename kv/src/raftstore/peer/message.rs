@@ -138,6 +138,7 @@ impl Peer {
     pub(super) fn to_raft_message(&self, message: &Message) -> Option<RaftMessage> {
         let to_peer = self.address(message.to)?;
         let mut out = wrap(&self.region, self.peer, to_peer, message)?;
+        // Zero stands for a store that does not tell.
         out.applied_index = self.handle.applied_index().max(1);
         if is_initial(message) {
             out.start_key = self.region.start_key.clone();
