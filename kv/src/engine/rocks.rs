@@ -193,7 +193,7 @@ impl Engine {
         self.flush_shared()
     }
 
-    /// Bytes on disk and in memtables of a range of data keys, roughly.
+    /// Bytes in table files of a range of data keys, roughly.
     #[must_use]
     pub fn approximate_size_bytes(&self, start: &[u8], end: &[u8]) -> u64 {
         let range = [Range::new(start, end)];

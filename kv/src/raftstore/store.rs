@@ -26,7 +26,7 @@ use super::load::load_peers;
 use super::messages::{PdEvent, RegionTask, StoreMsg};
 use super::region_snapshot::Flow;
 use super::region_worker::RegionWorker;
-use super::registry::{Published, RegionHandle, Registry};
+use super::registry::{Published, RegionHandle, Registry, data_range};
 use super::store_loop::StoreLoop;
 use super::{RegionSnapshot, command, region_error, split, worker};
 use crate::config::RaftConfig;
@@ -577,8 +577,15 @@ impl RaftKv for RaftStore {
     }
 
     fn unsafe_destroy_range(&self, start: &[u8], end: &[u8]) -> std::result::Result<(), Error> {
-        self.ctx.engine.destroy_range(&key::data_key(start), &key::data_end_key(end))?;
+        let (from, to) = (key::data_key(start), key::data_end_key(end));
+        self.ctx.engine.destroy_range(&from, &to)?;
         for handle in self.ctx.registry.all() {
+            let (own_from, own_to) = data_range(&handle.published().region);
+            if own_from < to && from < own_to {
+                // The files tell what is left, so that emptied regions are merged.
+                handle.approximate_size.store(0, Ordering::Relaxed);
+                handle.unchecked_bytes.store(0, Ordering::Relaxed);
+            }
             handle.changed.note_removed(start, end);
             if let Some(watch) = &*handle.record_watch.read() {
                 watch.on_lost();

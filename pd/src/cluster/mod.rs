@@ -240,7 +240,7 @@ impl Cluster {
     }
 
     /// Takes the regions of a finished split; each is led from the store that led their parent until a heartbeat tells.
-    pub fn report_split(&self, regions: Vec<Region>) {
+    pub fn report_split(&self, regions: Vec<Region>, now_ms: u64) {
         let leader_store = {
             let view = self.view();
             regions.iter().find_map(|r| view.regions.by_id(r.id)?.leader.map(|leader| leader.store_id))
@@ -251,7 +251,7 @@ impl Cluster {
             }
             let on_store = |peer: &&Peer| Some(peer.store_id) == leader_store;
             let leader = meta.peers.iter().find(on_store).copied();
-            self.update_region(RegionInfo { meta, leader, ..Default::default() });
+            self.update_region(RegionInfo { meta, leader, split_ms: now_ms, ..Default::default() });
         }
     }
 
@@ -350,6 +350,7 @@ fn load(store: &Replicated, now_ms: u64) -> Result<View> {
         let info = RegionInfo {
             meta: region.region.unwrap_or_default(),
             leader: region.leader,
+            split_ms: now_ms,
             ..Default::default()
         };
         view.regions.update(info);

@@ -35,7 +35,7 @@ pub struct RegionInfo {
     pub read_bytes: u64,
     /// Unix milliseconds of the last heartbeat.
     pub heard_ms: u64,
-    /// Unix milliseconds when its range changed last, as far as is known.
+    /// Unix milliseconds when it was split last, or first heard of.
     pub split_ms: u64,
     /// How much is read and written, on average.
     pub flow: Flow,
@@ -80,6 +80,13 @@ impl RegionInfo {
     #[must_use]
     pub fn epoch(&self) -> RegionEpoch {
         self.meta.region_epoch.unwrap_or_default()
+    }
+
+    /// Whether it has all keys of the other one.
+    fn covers(&self, other: &RegionInfo) -> bool {
+        let (own, other) = (&self.meta, &other.meta);
+        own.start_key <= other.start_key
+            && (own.end_key.is_empty() || !other.end_key.is_empty() && other.end_key <= own.end_key)
     }
 
     /// Whether a change of several members was begun and is not finished.
@@ -194,7 +201,7 @@ impl RegionTree {
             if known.meta == region.meta && known.since_ms != 0 {
                 region.since_ms = known.since_ms;
             }
-            if known.epoch().version == epoch.version {
+            if region.covers(&known) {
                 region.split_ms = known.split_ms;
             }
             self.by_start.remove(&known.meta.start_key);
@@ -228,6 +235,20 @@ mod tests {
 
     fn ids<'a>(regions: impl Iterator<Item = &'a Arc<RegionInfo>>) -> Vec<u64> {
         regions.map(|region| region.meta.id).collect()
+    }
+
+    #[test]
+    fn a_split_makes_a_region_young_and_a_merge_does_not() {
+        let mut tree = RegionTree::default();
+        let mut split_ms = |start, end, version| {
+            tree.update(RegionInfo { split_ms: version, ..region(1, start, end, version) });
+            tree.by_id(1).map(|region| region.split_ms)
+        };
+        assert_eq!(split_ms("", "", 1), Some(1));
+        assert_eq!(split_ms("", "d", 2), Some(2));
+        assert_eq!(split_ms("b", "d", 3), Some(3));
+        assert_eq!(split_ms("a", "d", 4), Some(3));
+        assert_eq!(split_ms("a", "", 5), Some(3));
     }
 
     #[test]

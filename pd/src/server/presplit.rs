@@ -49,7 +49,7 @@ impl PdService {
         if let Some(region) = request.region
             && leading.cluster.view().regions.by_id(region.id).is_none()
         {
-            leading.cluster.report_split(vec![region]);
+            leading.cluster.report_split(vec![region], self.clock.now_ms());
         }
         let asked = ids.len();
         let (failed, why) = self.scatter_all(&leading, ids, &request.group, request.retry_limit.min(1)).await;

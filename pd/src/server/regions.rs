@@ -281,7 +281,7 @@ impl PdService {
         if !leading.cluster.view().bootstrapped {
             return Ok(ReportBatchSplitResponse { header: self.not_bootstrapped() });
         }
-        leading.cluster.report_split(request.regions);
+        leading.cluster.report_split(request.regions, self.clock.now_ms());
         Ok(ReportBatchSplitResponse { header: self.ok() })
     }
 }

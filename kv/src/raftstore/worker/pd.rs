@@ -18,7 +18,7 @@ use crate::pd_client::PdClient;
 use crate::raftstore::api::RegionResult;
 use crate::raftstore::context::StoreContext;
 use crate::raftstore::messages::{PdEvent, StoreMsg};
-use crate::raftstore::registry::RegionHandle;
+use crate::raftstore::registry::{RegionHandle, data_range};
 use crate::raftstore::{split, store};
 
 const RETRY: Duration = Duration::from_secs(1);
@@ -175,6 +175,14 @@ impl Due {
     }
 }
 
+/// What was counted begins at nothing after a start, a split or a snapshot: then the files know more.
+fn size_bytes(ctx: &StoreContext, handle: &RegionHandle, region: &metapb::Region) -> u64 {
+    let counted =
+        handle.approximate_size.load(Ordering::Relaxed) + handle.unchecked_bytes.load(Ordering::Relaxed);
+    let (start, end) = data_range(region);
+    counted.max(ctx.engine.approximate_size_bytes(&start, &end))
+}
+
 /// What the placement driver is told of a region, if it is led here.
 fn heartbeat(ctx: &StoreContext, handle: &RegionHandle) -> Option<pdpb::RegionHeartbeatRequest> {
     let published = handle.published();
@@ -196,8 +204,7 @@ fn heartbeat(ctx: &StoreContext, handle: &RegionHandle) -> Option<pdpb::RegionHe
         keys_written,
         bytes_read,
         keys_read,
-        approximate_size: handle.approximate_size.load(Ordering::Relaxed)
-            + handle.unchecked_bytes.load(Ordering::Relaxed),
+        approximate_size: size_bytes(ctx, handle, &published.region),
         term: published.term,
         pending_peers: followers.pending,
         down_peers: followers.down.into_iter().map(down).collect(),
