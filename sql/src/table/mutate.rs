@@ -397,7 +397,9 @@ impl<'a> TableWriter<'a> {
             let (old_key, _) = index::entry_key(self.eval, table, index, old, handle)?;
             let entry = index::entry(self.eval, table, index, new, handle)?;
             let moved = old_key != entry.key;
-            if moved {
+            let is_outdated = moved || self.is_restored_changed(index, old, new);
+            // What cannot be brought up to date goes: the fill would take it for another row's.
+            if moved || is_outdated && !index.state.is_writable() {
                 self.txn.delete(old_key)?;
             }
             if !index.state.is_writable() {
@@ -405,7 +407,7 @@ impl<'a> TableWriter<'a> {
             }
             if moved && entry.distinct {
                 self.put_unique(entry.key, entry.value, || index::duplicate(self.table, index, new))?;
-            } else if moved || self.is_restored_changed(index, old, new) || !index.state.is_public() {
+            } else if is_outdated || !index.state.is_public() {
                 self.txn.put(entry.key, entry.value)?;
             }
         }

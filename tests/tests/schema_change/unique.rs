@@ -6,6 +6,7 @@ use super::jobs::jobs;
 use super::*;
 
 const ADD: &str = "ALTER TABLE s.t ADD UNIQUE INDEX u (u)";
+const USE: &str = "SELECT * FROM s.t WHERE id = 0";
 
 /// A table whose rows have their number as a value.
 async fn numbered(db: &Playground, rows: u64) -> Result<Conn> {
@@ -40,7 +41,6 @@ async fn open_during_fill(
     db: &Playground,
     statement: &str,
 ) -> Result<(Conn, JoinHandle<mysql_async::Result<()>>)> {
-    const USE: &str = "SELECT * FROM s.t WHERE id = 0";
     let (mut changer, mut watcher) = (db.connect("").await?, db.connect("").await?);
     let mut open = begin(db, USE).await?;
     let change = tokio::spawn(async move { changer.query_drop(ADD).await });
@@ -77,6 +77,26 @@ async fn a_value_that_moves_to_a_row_already_filled_in_keeps_its_entry() -> Resu
     conn.query_drop("UPDATE s.t SET u = 900 WHERE id = 1").await?;
     conn.query_drop("UPDATE s.t SET u = -1 WHERE id = 900").await?;
     holder.query_drop("COMMIT").await?;
+    change.await??;
+    conn.query_drop("ADMIN CHECK TABLE s.t").await?;
+    db.stop()
+}
+
+/// One writer makes an entry; another one, who only deletes entries, changes the value to one that has the same key.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_value_in_another_case_is_no_duplicate_of_itself() -> Result<()> {
+    let mut db = Playground::start()?;
+    let mut conn = numbered(&db, 1).await?;
+    conn.query_drop("ALTER TABLE s.t MODIFY u VARCHAR(9)").await?;
+    let (mut before, mut changer) = (begin(&db, USE).await?, db.connect("").await?);
+    let change = tokio::spawn(async move { changer.query_drop(ADD).await });
+    wait_for_job(&mut conn, "SCHEMA_STATE = 'delete only'").await?;
+    let mut behind = begin(&db, USE).await?;
+    before.query_drop("COMMIT").await?;
+    wait_for_job(&mut conn, "SCHEMA_STATE LIKE 'write%'").await?;
+    conn.query_drop("INSERT INTO s.t VALUES (1, 'a')").await?;
+    behind.query_drop("UPDATE s.t SET u = 'A' WHERE id = 1").await?;
+    behind.query_drop("COMMIT").await?;
     change.await??;
     conn.query_drop("ADMIN CHECK TABLE s.t").await?;
     db.stop()
