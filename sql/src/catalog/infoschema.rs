@@ -463,10 +463,10 @@ impl Catalog {
         self.membership.wait_for(&self.usage, tables, version, timeout, stage).await
     }
 
-    /// Tells the other servers how old the oldest schema in use here is.
+    /// Tells the other servers how old the definitions in use here are.
     async fn announce(&self, client: &Client) -> Result<()> {
-        let version = self.usage.oldest(&self.snapshot());
-        let Some(renewal) = self.membership.announce(client, version).await? else { return Ok(()) };
+        let in_use = self.usage.in_use(&self.snapshot());
+        let Some(renewal) = self.membership.announce(client, in_use).await? else { return Ok(()) };
         if renewal.lapsed {
             self.reload(client).await?;
         }

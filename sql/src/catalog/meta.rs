@@ -33,6 +33,7 @@ use serde::{Deserialize, Serialize};
 
 use super::binding::Bindings;
 use super::difference::{Touched, VERSIONS_MAX};
+use super::usage::InUse;
 use super::job::{Job, JobId, JobProgress, Shares, Wish};
 use super::model::{Change, DatabaseId, DatabaseInfo, TableId, TableInfo};
 use crate::privilege::{Account, AccountName, AccountSet};
@@ -72,12 +73,15 @@ pub fn change_of(key: &[u8], value: &[u8]) -> Result<Option<Change>> {
 }
 
 /// An SQL server.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServerEntry {
-    /// It uses no definition from before this schema version.
+    /// It uses no definition from before this schema version: all that earlier releases tell and heed.
     pub version: i64,
     /// When its lease ends, in the milliseconds of the cluster's timestamps.
     pub until_ms: u64,
+    /// The same table by table.
+    #[serde(default)]
+    pub in_use: Option<InUse>,
 }
 
 /// A table that is gone from the catalog and whose keys are still in the store.

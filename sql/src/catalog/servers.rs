@@ -1,6 +1,6 @@
-//! The SQL servers of a cluster, each with a lease and the oldest schema version that it may still use.
+//! The SQL servers of a cluster, each with a lease and how old the definitions are that it may still use.
 //!
-//! A server writes its entry when it starts, when the oldest version in use changes, and every second; a thread of its own does that, so
+//! A server writes its entry when it starts, when that changes, and every second; a thread of its own does that, so
 //! that no statement stands before it. The lease is measured in the cluster's timestamps, and what a server commits has a timestamp within
 //! it ([`super::gate`]): others may go on as soon as theirs are later, however slow or far away the server is. Until it has written
 //! its entry again and learnt the newest schema, it commits nothing.
@@ -18,7 +18,7 @@ use tokio::sync::watch;
 
 use super::meta::{self, Meta, ServerEntry};
 use super::model::TableId;
-use super::usage::Usage;
+use super::usage::{InUse, Usage};
 use crate::{Error, Result};
 
 /// How long an entry counts without being written again.
@@ -56,7 +56,7 @@ pub struct Lease {
 }
 
 /// An entry in the cluster.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 struct Written {
     /// In milliseconds after the server started.
     at_ms: u64,
@@ -64,7 +64,7 @@ struct Written {
 }
 
 /// An entry that was written just now.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug)]
 pub struct Renewal {
     written: Written,
     /// There was none before it, or that was over: the schema may be a newer one than this server knows.
@@ -114,16 +114,17 @@ impl Membership {
     }
 
     /// Writes the entry if it says something else or is getting old. The lease runs once [`Membership::hold`] is told.
-    pub async fn announce(&self, client: &Client, version: i64) -> Result<Option<Renewal>> {
+    pub async fn announce(&self, client: &Client, in_use: InUse) -> Result<Option<Renewal>> {
         let now_ms = self.elapsed_ms();
-        let before = *self.written.lock();
-        if let Some(written) = before
-            && written.entry.version == version
+        let before = self.written.lock().clone();
+        if let Some(written) = &before
+            && written.entry.in_use.as_ref().is_some_and(|told| told.is_as_old_as(&in_use))
             && now_ms < written.at_ms + RENEW_MS
         {
             return Ok(None);
         }
-        let entry = ServerEntry { version, until_ms: client.timestamp().await?.physical_ms() + LEASE_MS };
+        let until_ms = client.timestamp().await?.physical_ms() + LEASE_MS;
+        let entry = ServerEntry { version: in_use.oldest(), until_ms, in_use: Some(in_use) };
         let txn = client.begin(optimistic()).await?;
         Meta::new(&txn).await?.put_server(self.id, &entry)?;
         let committed = txn.commit().await?;
@@ -136,7 +137,7 @@ impl Membership {
 
     /// The lease runs, and this server knows the schema that others may have made without it.
     pub fn hold(&self, renewal: Renewal) {
-        *self.written.lock() = Some(renewal.written);
+        *self.written.lock() = Some(renewal.written.clone());
         self.lease.send_modify(|lease| {
             lease.ends_ms = renewal.written.at_ms + LEASE_MS;
             lease.until = Timestamp::compose(renewal.written.entry.until_ms, 0);
@@ -215,17 +216,26 @@ impl Membership {
             }
             loop {
                 let servers = self.live().await?;
-                let is_behind = |(id, entry): &&(u64, ServerEntry)| *id != self.id && entry.version < version;
-                let behind = servers.iter().filter(is_behind).count();
-                if behind == 0 {
+                let mut others = servers.iter().filter(|(id, _)| *id != self.id);
+                let Some(whom) = others.find_map(|(_, entry)| holds_up(entry, tables, version)) else {
                     return Ok(());
-                }
-                shown.show(|| format!("waiting for transactions of {behind} other SQL servers"));
+                };
+                shown.show(|| format!("waiting for {whom}"));
                 tokio::time::sleep(Duration::from_millis(WAIT_REMOTE_MS)).await;
             }
         };
         tokio::time::timeout(timeout, waiting).await.unwrap_or(Err(Error::LockWaitTimeout))
     }
+}
+
+/// Who in another server may use a definition of one of the tables from before `version`.
+fn holds_up(entry: &ServerEntry, tables: &[TableId], version: i64) -> Option<String> {
+    let in_use = entry.in_use.as_ref();
+    if let Some(connection) = in_use.and_then(|in_use| in_use.user_of_older(tables, version)) {
+        return Some(format!("the transaction of connection {connection} of another SQL server"));
+    }
+    let schema = in_use.map_or(entry.version, |in_use| in_use.schema);
+    (schema < version).then(|| "another SQL server to learn of it".to_owned())
 }
 
 /// Tells whom somebody waits for, once that takes long enough to be seen.

@@ -4,11 +4,13 @@
 //! transaction to each table that it has touched, until it ends. A schema change takes its next step only when nobody here, and no
 //! other server ([`super::servers`]), works with an older definition of its table than that of the step before.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use dashmap::DashMap;
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 
 use super::model::{Change, IndexId, IndexInfo, InfoSchema, SchemaState, TableId, TableInfo, TableKind};
 
@@ -31,6 +33,44 @@ impl SchemaPin {
     /// Of a snapshot that nobody else has pinned.
     pub fn new(schema: Arc<InfoSchema>) -> SchemaPin {
         SchemaPin { schema, held: Arc::new(()) }
+    }
+}
+
+/// How old the definitions are that a server works with, as it tells the others.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct InUse {
+    /// No statement uses a schema from before this version.
+    pub schema: i64,
+    /// Tables that have changed since a transaction touched them, each once.
+    pub outdated: Vec<Outdated>,
+}
+
+/// The oldest definition of a table that a transaction holds on to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Outdated {
+    pub table: TableId,
+    pub version: i64,
+    /// Of one such transaction, for people.
+    pub connection: u64,
+}
+
+impl InUse {
+    /// The oldest version of anything.
+    pub fn oldest(&self) -> i64 {
+        self.outdated.iter().map(|outdated| outdated.version).fold(self.schema, i64::min)
+    }
+
+    /// Whether the same changes have to wait for both.
+    pub fn is_as_old_as(&self, other: &InUse) -> bool {
+        let definition = |outdated: &Outdated| (outdated.table, outdated.version);
+        self.schema == other.schema
+            && self.outdated.iter().map(definition).eq(other.outdated.iter().map(definition))
+    }
+
+    /// A connection whose transaction uses a definition of one of the tables from before `version`.
+    pub fn user_of_older(&self, tables: &[TableId], version: i64) -> Option<u64> {
+        let is_older = |outdated: &&Outdated| outdated.version < version && tables.contains(&outdated.table);
+        self.outdated.iter().find(is_older).map(|outdated| outdated.connection)
     }
 }
 
@@ -70,21 +110,25 @@ impl Usage {
         old.iter().filter(|(_, held)| held.strong_count() > 0).map(|(version, _)| *version).min()
     }
 
-    /// The oldest version that is in use while `current` is the newest: of statements' snapshots, and of tables that a
-    /// transaction has touched and that have changed since.
-    pub fn oldest(&self, current: &InfoSchema) -> i64 {
-        let mut oldest = self.oldest_pinned().unwrap_or(i64::MAX).min(current.version());
+    /// What is in use while `current` is the newest schema.
+    pub fn in_use(&self, current: &InfoSchema) -> InUse {
+        // First: a statement touches its tables before it lets the schema go.
+        let schema = self.oldest_pinned().unwrap_or(i64::MAX).min(current.version());
+        let mut outdated = BTreeMap::new();
         for transaction in &self.transactions {
             for table in transaction.tables.lock().iter() {
-                if let Some((_, now)) = current.table_by_id(table.id)
-                    && now.version > table.version
-                {
+                if current.table_by_id(table.id).is_some_and(|(_, now)| now.version > table.version) {
                     // There may be several versions in between, and somebody may wait for any of them.
-                    oldest = oldest.min(table.version);
+                    let used =
+                        Outdated { table: table.id, version: table.version, connection: transaction.connection };
+                    let oldest = outdated.entry(table.id.0).or_insert(used);
+                    if used.version < oldest.version {
+                        *oldest = used;
+                    }
                 }
             }
         }
-        oldest
+        InUse { schema, outdated: outdated.into_values().collect() }
     }
 
     /// Whether a snapshot before `version` is pinned, or a definition of one of the tables before it in use.

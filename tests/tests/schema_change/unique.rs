@@ -18,7 +18,7 @@ async fn numbered(db: &Playground, rows: u64) -> Result<Conn> {
     Ok(conn)
 }
 
-async fn begin(db: &Playground, statement: &str) -> Result<Conn> {
+pub async fn begin(db: &Playground, statement: &str) -> Result<Conn> {
     let mut conn = db.connect("").await?;
     conn.query_drop("BEGIN").await?;
     conn.query_drop(statement).await?;

@@ -52,11 +52,15 @@ fn transactions_are_as_old_as_the_definitions_they_use() {
     let usage = Arc::new(Usage::default());
     let transaction = usage.begin(schema(5), 1);
     transaction.touch([&Arc::new(at(5))]);
-    assert_eq!(usage.oldest(&schema(5)), 5);
-    // Somebody who waits for users of what was before version 8 has to wait for this one.
-    assert!(usage.oldest(&schema(9)) < 8);
+    let table = [at(5).id];
+    assert_eq!(usage.in_use(&schema(5)).user_of_older(&table, 5), None);
+    // Somebody who waits for users of what was before version 8 has to wait for this one, unless it is about another table.
+    let in_use = usage.in_use(&schema(9));
+    assert_eq!(in_use.user_of_older(&table, 8), Some(1));
+    assert_eq!(in_use.user_of_older(&[], 8), None);
+    assert_eq!((in_use.schema, in_use.oldest()), (9, 5));
     drop(transaction);
-    assert_eq!(usage.oldest(&schema(9)), 9);
+    assert_eq!(usage.in_use(&schema(9)).oldest(), 9);
 }
 
 /// A server that is one version behind reads the old rows, and would miss what is written to the new ones.
