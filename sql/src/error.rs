@@ -331,6 +331,7 @@ errors! {
     ResultUndetermined => 1105u16, "HY000", "result undetermined: the transaction may or may not have been committed";
     PdUnavailable { reason: String } => 9001u16, "HY000", "Placement driver is unavailable: {reason}";
     RegionUnavailable { reason: String } => 9005u16, "HY000", "Region is unavailable: {reason}";
+    DiskFull { reason: String } => 9005u16, "HY000", "Region is unavailable: {reason}";
     /// An optimistic transaction lost against another one; the client may repeat it.
     WriteConflict { detail: String } => 9007u16, "HY000", "Write conflict, {detail} [try again later]";
     /// Rows changed between being read and being locked: the statement runs again and keeps its locks.
@@ -379,6 +380,7 @@ impl From<rutile_client::Error> for Error {
             E::Store { .. } | E::RegionUnavailable { .. } => {
                 Error::RegionUnavailable { reason: error.to_string() }
             }
+            E::DiskFull { .. } => Error::DiskFull { reason: error.to_string() },
             E::EntryTooLarge { size_bytes, .. } => Error::TransactionTooLarge { bytes: size_bytes },
             E::WriteConflict { .. } | E::Aborted { .. } => Error::WriteConflict { detail: error.to_string() },
             E::KeyIsLocked { .. } | E::LockWaitTimeout { .. } => Error::LockWaitTimeout,

@@ -183,9 +183,17 @@ impl Cluster {
 
     /// One more SQL server.
     pub fn add_sql(&mut self) -> Result<()> {
+        self.add_sql_configured("")
+    }
+
+    /// The same, with a file of settings.
+    pub fn add_sql_configured(&mut self, settings: &str) -> Result<()> {
         let ports: [u16; 2] = ports::free()?;
         let name = format!("sql{}", self.sql.len() + 1);
-        let mut args = words(&["sql", "--addr", &format!("127.0.0.1:{}", ports[0])]);
+        let config = self.dir.path().join(format!("{name}.toml"));
+        std::fs::write(&config, settings)?;
+        let mut args = words(&["sql", "--config", &config.display().to_string()]);
+        args.extend(words(&["--addr", &format!("127.0.0.1:{}", ports[0])]));
         args.extend(words(&["--status-addr", &format!("127.0.0.1:{}", ports[1])]));
         args.extend(words(&["--pd", &self.pd_address()]));
         let sql = Process::start(self.dir.path(), &name, ports[0], args)?;

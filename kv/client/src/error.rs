@@ -50,6 +50,14 @@ pub enum Error {
         /// The last region error.
         message: String,
     },
+    /// A store has too little room for the write; make room.
+    #[error("region {region} takes no writes: {message}")]
+    DiskFull {
+        /// The region.
+        region: RegionId,
+        /// The store's text.
+        message: String,
+    },
     /// The request is larger than a store accepts; write less at once.
     #[error("entry of {size_bytes} bytes is too large for region {region:?}")]
     EntryTooLarge {

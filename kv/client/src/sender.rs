@@ -397,7 +397,10 @@ fn failure(region: RegionId, error: &errorpb::Error) -> Error {
         e if e.disk_full.is_some() => "disk full".to_owned(),
         _ => format!("{error:?}"),
     };
-    Error::RegionUnavailable { region: Some(region), message }
+    match error.disk_full {
+        Some(_) => Error::DiskFull { region, message },
+        None => Error::RegionUnavailable { region: Some(region), message },
+    }
 }
 
 #[cfg(test)]

@@ -48,16 +48,16 @@ pub async fn replace(
     catalog: &Catalog,
 ) -> Result<bool> {
     let own = catalog.new_change(Access::None);
-    if !close(table, own, catalog).await? {
+    if !close(table, *own, catalog).await? {
         return Ok(false);
     }
-    let replaced = replace_closed(table, full, own, patience, ctx, catalog).await;
+    let replaced = replace_closed(table, full, *own, patience, ctx, catalog).await;
     if !matches!(replaced, Ok(true)) {
         // Still the same, and held on to again before others may change it.
         if let Some(used) = ctx.used.get() {
             used.touch([table]);
         }
-        catalog.reopen(own).await?;
+        catalog.reopen(*own).await?;
     }
     replaced
 }

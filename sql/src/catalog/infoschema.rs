@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use dashmap::DashSet;
 use parking_lot::{Mutex, RwLock};
 use rutile_client::{Client, Timestamp, TxnOptions};
 use rutile_expr::Stage;
@@ -19,13 +18,15 @@ use tokio_util::sync::CancellationToken;
 use super::binding::Bindings;
 use super::bootstrap;
 use super::difference::{self, Touched};
-use super::job::JobId;
-use super::meta::{self, Definition, DroppedTable, Meta};
-use super::model::{Access, Change, InfoSchema, LockHolder, TableChange, TableId, TableInfo, TableKind};
+use super::job::{Job, JobId};
+use super::meta::{self, Meta};
+use super::model::{Access, Change, InfoSchema, LockHolder, TableChange, TableId, TableInfo};
 use super::servers::{LEASE_MS, Lease, Membership};
 use super::system_tables;
 use super::tally::JobTally;
+use super::underway::{OwnChange, Underway};
 use super::usage::{SchemaPin, TransactionSchema, Usage};
+use super::write::{stamp, write};
 use crate::contained::contained;
 use crate::privilege::AccountSet;
 use crate::{Error, Result};
@@ -34,6 +35,8 @@ use crate::{Error, Result};
 const REFRESH_MS: u64 = 100;
 /// How long a change is tried again after conflicts with others' before it gives up.
 const CONFLICTS_MAX: Duration = Duration::from_secs(20);
+/// It is tried so often in any case: the time may have passed while the server stood still, or the stores.
+const TRIES_MIN: u32 = 20;
 /// Between two tries it waits up to this, so that each server has its turn.
 const CONFLICT_PAUSE_MS: u64 = 8;
 /// As [`REFRESH_MS`], while a table is being changed or was a moment ago: changes seldom come alone.
@@ -79,8 +82,7 @@ pub struct Catalog {
     usage: Arc<Usage>,
     membership: Membership,
     next_job: AtomicU64,
-    /// Jobs that this server runs.
-    jobs: DashSet<JobId>,
+    underway: Underway,
     pub tally: JobTally,
     /// When `current` got its version.
     installed: Mutex<Instant>,
@@ -104,7 +106,7 @@ impl Catalog {
             accounts_version: AtomicI64::new(0),
             usage: Arc::default(),
             next_job: AtomicU64::new(1),
-            jobs: DashSet::new(),
+            underway: Underway::default(),
             tally: JobTally::default(),
             changing: tokio::sync::Mutex::new(()),
             stop: CancellationToken::new(),
@@ -281,23 +283,37 @@ impl Catalog {
         &self,
         mut decide: impl FnMut(&InfoSchema, &mut Ids) -> Result<Vec<Change>>,
     ) -> Result<Arc<InfoSchema>> {
+        self.change_knowing(None, |schema, ids, _| decide(schema, ids)).await
+    }
+
+    /// The same; `decide` is also told the record of a job, which stays as it is until the change is made.
+    pub async fn change_knowing(
+        &self,
+        job: Option<JobId>,
+        mut decide: impl FnMut(&InfoSchema, &mut Ids, Option<Job>) -> Result<Vec<Change>>,
+    ) -> Result<Arc<InfoSchema>> {
         let _changing = self.changing.lock().await;
-        let begun = Instant::now();
-        while begun.elapsed() < CONFLICTS_MAX {
+        let (begun, mut tries) = (Instant::now(), 0);
+        while begun.elapsed() < CONFLICTS_MAX || tries < TRIES_MIN {
+            tries += 1;
             // What is dropped frees room, and few words are written.
             let options = TxnOptions { even_on_full_disk: true, ..TxnOptions::default() };
             let txn = self.client.begin(options).await?;
             let meta = Meta::new(&txn).await?;
             let version = meta.version().await?;
-            if version != self.snapshot().version() {
+            let schema = self.snapshot();
+            if version != schema.version() {
                 txn.rollback().await?;
                 self.reload(&self.client).await?;
                 continue;
             }
-            let schema = self.snapshot();
             let first_id = meta.last_id().await?;
             let mut ids = Ids { last: first_id };
-            let changes = match decide(&schema, &mut ids) {
+            let record = match job {
+                Some(id) => meta.job(id).await?,
+                None => None,
+            };
+            let changes = match decide(&schema, &mut ids, record) {
                 Ok(changes) => changes,
                 Err(error) => {
                     txn.rollback().await?;
@@ -387,24 +403,20 @@ impl Catalog {
         self.membership.responding().await
     }
 
-    /// This server runs a job now.
-    pub fn job_begins(&self, job: JobId) {
-        self.jobs.insert(job);
+    /// This server runs a job from now on; `None` if it does so already.
+    pub fn take_job(&self, job: JobId) -> Option<OwnChange> {
+        let (server, job) = (self.server_id(), job.0 as u64);
+        self.underway.take(TableChange { server, job, recorded: true, access: Access::All, creates: false })
     }
 
-    /// This server does not run a job any more.
-    pub fn job_ends(&self, job: JobId) {
-        self.jobs.remove(&job);
-    }
-
-    /// Whether this server runs a job.
-    pub fn has_job(&self, job: JobId) -> bool {
-        self.jobs.contains(&job)
+    /// Whether a change is one of this server that nobody here is at.
+    pub fn has_left(&self, change: &TableChange) -> bool {
+        change.server == self.server_id() && !self.underway.has(change)
     }
 
     /// How many jobs this server runs.
     pub fn job_count(&self) -> usize {
-        self.jobs.len()
+        self.underway.jobs()
     }
 
     /// Returns when this server stops.
@@ -417,15 +429,11 @@ impl Catalog {
         LockHolder { server: self.membership.id(), job: self.next_job.fetch_add(1, Ordering::Relaxed) }
     }
 
-    /// A new change of a table, of this server.
-    pub fn new_change(&self, access: Access) -> TableChange {
-        TableChange {
-            server: self.membership.id(),
-            job: self.next_job.fetch_add(1, Ordering::Relaxed),
-            access,
-            recorded: false,
-            creates: false,
-        }
+    /// A new change of tables that has no record. What is left of it when this is dropped is undone.
+    pub fn new_change(&self, access: Access) -> OwnChange {
+        let (server, job) = (self.server_id(), self.next_job.fetch_add(1, Ordering::Relaxed));
+        let change = TableChange { server, job, access, recorded: false, creates: false };
+        self.underway.take(change).expect("no number is given twice")
     }
 
     /// Ends a change that closed tables and left them as they were.
@@ -526,15 +534,19 @@ impl Catalog {
         }
     }
 
-    /// Undoes changes and locks of tables whose servers are gone.
+    /// Undoes changes and locks of tables whose servers are gone, and changes that were left behind here.
     async fn undo_abandoned(&self) -> Result<()> {
+        let known = self.snapshot();
         let live = self.membership.live().await?;
         let gone = |server: u64| live.iter().all(|(id, _)| *id != server);
-        let is_undone =
-            |table: &TableInfo| table.change.is_some_and(|change| !change.recorded && gone(change.server));
+        let is_left =
+            |change: TableChange| !change.recorded && (gone(change.server) || self.has_left(&change));
+        let is_undone = |table: &TableInfo| table.change.is_some_and(is_left);
         let abandoned =
             |table: &TableInfo| is_undone(table) || table.locks.iter().any(|lock| gone(lock.holder.server));
-        if !self.snapshot().all_tables().any(|(_, table)| abandoned(table)) {
+        // What was changed later may be of a server that has come since.
+        let abandoned = |table: &TableInfo| table.version <= known.version() && abandoned(table);
+        if !known.all_tables().any(|(_, table)| abandoned(table)) {
             return Ok(());
         }
         self.change(|schema, _| {
@@ -557,76 +569,4 @@ impl Catalog {
 pub fn now_ms() -> i64 {
     let elapsed = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
     elapsed.map_or(0, |elapsed| elapsed.as_millis() as i64)
-}
-
-/// Gives every changed table the version that changes it.
-fn stamp(changes: Vec<Change>, version: i64) -> Vec<Change> {
-    changes
-        .into_iter()
-        .map(|change| match change {
-            Change::PutTable(database, table) => {
-                let mut table = Arc::unwrap_or_clone(table);
-                table.version = version;
-                Change::PutTable(database, Arc::new(table))
-            }
-            other => other,
-        })
-        .collect()
-}
-
-/// What a table's rows and entries are under.
-fn physical_ids(schema: &InfoSchema, id: TableId) -> Vec<TableId> {
-    schema.table_by_id(id).map_or_else(|| vec![id], |(_, table)| table.physical_ids())
-}
-
-/// What is kept of a table that is dropped, and of its partitions.
-fn dropped_table(schema: &InfoSchema, id: TableId) -> Vec<DroppedTable> {
-    let is_whole = |table: &TableInfo| {
-        table.kind == TableKind::Base && !table.change.is_some_and(|change| change.creates)
-    };
-    let known = schema.table_by_id(id).filter(|(_, table)| is_whole(table));
-    let definition = known.map(|(database, table)| Definition {
-        database: database.name.clone(),
-        table: Arc::new(TableInfo { change: None, locks: Vec::new(), ..TableInfo::clone(table) }),
-        version: schema.version() + 1,
-    });
-    let parts = physical_ids(schema, id).into_iter().filter(|part| *part != id);
-    let whole = DroppedTable { definition, ..DroppedTable::garbage(id, None) };
-    std::iter::once(whole).chain(parts.map(|part| DroppedTable::garbage(part, None))).collect()
-}
-
-/// Writes changes into a transaction, with what data is to be removed later ([`super::dropped`]).
-fn write(meta: &Meta<'_>, schema: &InfoSchema, changes: &[Change]) -> Result<()> {
-    let mut dropped = Vec::new();
-    for change in changes {
-        match change {
-            Change::PutDatabase(info) => meta.put_database(info)?,
-            Change::DropDatabase(id) => {
-                meta.delete_database(*id)?;
-                if let Some(entry) = schema.databases().find(|entry| entry.info.id == *id) {
-                    for table in entry.tables.values() {
-                        meta.delete_table(*id, table.id)?;
-                        dropped.extend(dropped_table(schema, table.id));
-                    }
-                }
-            }
-            Change::PutTable(database, table) => meta.put_table(*database, table)?,
-            Change::DropTable(database, table) => {
-                meta.delete_table(*database, *table)?;
-                dropped.extend(dropped_table(schema, *table));
-            }
-            Change::ForgetTable(database, table) => meta.delete_table(*database, *table)?,
-            Change::PutAccount(account) => meta.put_account(account)?,
-            Change::DropAccount(name) => meta.delete_account(name)?,
-            Change::PutBindings(bindings) => meta.put_bindings(bindings)?,
-            Change::PutJob(job) => meta.put_job(job)?,
-            Change::KeepData(table) => meta.delete_dropped(&DroppedTable::garbage(*table, None))?,
-            Change::DropData(table) => dropped.push(DroppedTable::garbage(*table, None)),
-            Change::DropIndexData(table, index) => {
-                let garbage = |id| DroppedTable::garbage(id, Some(index.0));
-                dropped.extend(physical_ids(schema, *table).into_iter().map(garbage));
-            }
-        }
-    }
-    dropped.iter().try_for_each(|dropped| meta.put_dropped(dropped))
 }

@@ -92,6 +92,12 @@ pub struct Advance {
 }
 
 impl Job {
+    /// Whether both records have the same server at the same step.
+    pub fn is_level_with(&self, other: &Job) -> bool {
+        let step = |job: &Job| job.work.as_ref().map(|work| (work.since, work.target.physical_ids()));
+        self.server == other.server && step(self) == step(other)
+    }
+
     /// By what was noted last.
     pub fn advance(&self, progress: Option<&JobProgress>) -> Advance {
         // What is known of another stage's rows tells nothing of this one.

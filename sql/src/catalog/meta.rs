@@ -33,9 +33,9 @@ use serde::{Deserialize, Serialize};
 
 use super::binding::Bindings;
 use super::difference::{Touched, VERSIONS_MAX};
-use super::usage::InUse;
 use super::job::{Job, JobId, JobProgress, Shares, Wish};
 use super::model::{Change, DatabaseId, DatabaseInfo, TableId, TableInfo};
+use super::usage::InUse;
 use crate::privilege::{Account, AccountName, AccountSet};
 use crate::{Error, Result};
 

@@ -21,8 +21,10 @@ mod tally;
 pub mod task;
 pub mod temporary;
 pub mod types;
+pub mod underway;
 pub mod usage;
 mod view;
+mod write;
 
 pub use infoschema::Catalog;
 pub use tally::Ended;

@@ -119,8 +119,11 @@ impl Usage {
             for table in transaction.tables.lock().iter() {
                 if current.table_by_id(table.id).is_some_and(|(_, now)| now.version > table.version) {
                     // There may be several versions in between, and somebody may wait for any of them.
-                    let used =
-                        Outdated { table: table.id, version: table.version, connection: transaction.connection };
+                    let used = Outdated {
+                        table: table.id,
+                        version: table.version,
+                        connection: transaction.connection,
+                    };
                     let oldest = outdated.entry(table.id.0).or_insert(used);
                     if used.version < oldest.version {
                         *oldest = used;

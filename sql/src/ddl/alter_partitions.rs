@@ -10,7 +10,7 @@ use rutile_client::{Client, ScanOptions};
 
 use crate::binder::{BindContext, bind_router};
 use crate::catalog::infoschema::{Catalog, Ids};
-use crate::catalog::model::{Change, InfoSchema, TableId, TableInfo};
+use crate::catalog::model::{Access, Change, InfoSchema, TableId, TableInfo};
 use crate::catalog::partition::{PartitionInfo, PartitionMethod, PartitionValues, Partitioning, Written};
 use crate::context::StatementContext;
 use crate::parser::ast::{ObjectName, PartitionAction, PartitionDef, PartitionNames};
@@ -318,7 +318,7 @@ async fn exchange(
     };
     let client = catalog.client();
     let mut ids = (TableId(0), TableId(0));
-    let mut own = None;
+    let own = catalog.new_change(Access::None);
     let mut last_row_id = 0;
     let at_rest = async {
         let schema = catalog.snapshot();
@@ -329,12 +329,11 @@ async fn exchange(
         last_row_id = last_row_id.max(auto_id::last_row_id(client, other.id).await?);
         Ok(())
     };
-    exclusively_after(ctx, catalog, find, at_rest, |schema, fresh| {
+    exclusively_after(*own, ctx, catalog, find, at_rest, |schema, fresh| {
         let [(database, table), (other_database, other)] = &find(schema)?[..] else {
             return Err(Error::SchemaChanged);
         };
         let (mut table, mut other) = (TableInfo::clone(table), TableInfo::clone(other));
-        own = table.change;
         let changes =
             vec![Change::ForgetTable(*database, table.id), Change::ForgetTable(*other_database, other.id)];
         let partitioning = table.partitioning.as_mut().ok_or_else(not_partitioned)?;
@@ -353,10 +352,7 @@ async fn exchange(
     for id in [ids.0, ids.1] {
         auto_id::begin_row_ids_above(client, id, last_row_id).await?;
     }
-    match own {
-        Some(own) => catalog.reopen(own).await,
-        None => Ok(()),
-    }
+    catalog.reopen(*own).await
 }
 
 fn place_of(partitioning: &Partitioning, name: &str) -> Option<usize> {

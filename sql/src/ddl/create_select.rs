@@ -12,6 +12,7 @@ use crate::catalog::infoschema::Catalog;
 use crate::catalog::model::{
     Access, Change, ColumnDefault, ColumnId, ColumnInfo, SchemaState, TableChange, TableId, TableInfo,
 };
+use crate::catalog::underway::OwnChange;
 use crate::context::StatementContext;
 use crate::parser::ast::{ColumnDef, ColumnOption, CreateTable, TableConstraint};
 use crate::plan::OutputColumn;
@@ -30,7 +31,7 @@ const INT_CHARS: u32 = 11;
 pub struct Filling {
     pub table: Arc<TableInfo>,
     /// Others know its name already; `None` for a temporary table.
-    change: Option<TableChange>,
+    change: Option<OwnChange>,
 }
 
 /// Whether there is a table of this name already; a note says so if that is allowed.
@@ -67,7 +68,7 @@ pub async fn begin(
         return Ok(Filling { table, change: None });
     }
     let database = database_name(&create.name, ctx)?;
-    let change = TableChange { creates: true, ..catalog.new_change(Access::None) };
+    let own = catalog.new_change(Access::None);
     let mut id = TableId(0);
     let schema = catalog
         .change(|schema, ids| {
@@ -79,7 +80,7 @@ pub async fn begin(
             partition::check(&table, ctx)?;
             id = ids.take(&table);
             table.renumber(id);
-            table.change = Some(change);
+            table.change = Some(TableChange { creates: true, ..*own });
             let changes = vec![Change::PutTable(entry.info.id, Arc::new(table))];
             let name = (database.as_str(), create.name.name.as_str());
             Ok(job::noted(changes, "create table", name, schema, ctx, catalog))
@@ -88,7 +89,7 @@ pub async fn begin(
     let (database, table) = schema.table_by_id(id).ok_or(Error::SchemaChanged)?;
     let table = Arc::new(TableInfo { change: None, ..TableInfo::clone(table) });
     ctx.temporary.show(Arc::clone(database), Arc::clone(&table));
-    Ok(Filling { table, change: Some(change) })
+    Ok(Filling { table, change: Some(own) })
 }
 
 fn check_foreign_keys(create: &CreateTable) -> Result<()> {
@@ -113,7 +114,7 @@ pub async fn end(filling: Filling, filled: bool, ctx: &StatementContext, catalog
     };
     ctx.temporary.hide(id);
     if filled {
-        return catalog.reopen(own).await;
+        return catalog.reopen(*own).await;
     }
     let drop = |database| Change::DropTable(database, id);
     catalog

@@ -26,18 +26,19 @@ pub async fn exclusively(
     find: impl Fn(&InfoSchema) -> Result<Vec<Found>>,
     decide: impl FnMut(&InfoSchema, &mut Ids) -> Result<Vec<Change>>,
 ) -> Result<()> {
-    exclusively_after(ctx, catalog, find, async { Ok(()) }, decide).await
+    let own = catalog.new_change(Access::None);
+    exclusively_after(*own, ctx, catalog, find, async { Ok(()) }, decide).await
 }
 
 /// The same after something that needs the tables at rest.
 pub async fn exclusively_after(
+    own: TableChange,
     ctx: &StatementContext,
     catalog: &Catalog,
     find: impl Fn(&InfoSchema) -> Result<Vec<Found>>,
     first: impl Future<Output = Result<()>>,
     decide: impl FnMut(&InfoSchema, &mut Ids) -> Result<Vec<Change>>,
 ) -> Result<()> {
-    let own = catalog.new_change(Access::None);
     let timeout = Duration::from_millis(ctx.settings.table_wait_timeout_ms);
     let closed = close(own, ctx, catalog, find).await?;
     let changed = async {

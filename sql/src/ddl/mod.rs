@@ -117,7 +117,7 @@ async fn execute_create_table(create: &CreateTable, ctx: &StatementContext, cata
             let mut changes = foreign_key::follow(None, &mut table, &database, place)?;
             parents = foreign_key::parents(&table.foreign_keys, made, schema);
             if !parents.is_empty() {
-                table.change = Some(own);
+                table.change = Some(*own);
             }
             changes.extend(foreign_key::anew(&parents, schema));
             changes.push(Change::PutTable(entry.info.id, Arc::new(table)));
@@ -130,7 +130,7 @@ async fn execute_create_table(create: &CreateTable, ctx: &StatementContext, cata
     }
     match parents.is_empty() {
         true => Ok(()),
-        false => open_child(own, made, &parents, ctx, catalog).await,
+        false => open_child(*own, made, &parents, ctx, catalog).await,
     }
 }
 

@@ -12,8 +12,9 @@ async fn filled() -> Result<(Cluster, Conn, Conn)> {
     let small = "region-size-max = '256KiB'\nregion-split-size = '128KiB'\nsplit-check-diff = '32KiB'\n";
     let mut cluster = Cluster::start_configured(small)?;
     cluster.add_stores(1)?;
-    cluster.add_sql()?;
-    cluster.add_sql()?;
+    for _ in 0..2 {
+        cluster.add_sql_configured("gc_life_time_seconds = 1")?;
+    }
     let connect = |server: usize| rutile_tests::process::connect(cluster.sql[server].port, "test");
     let (mut one, other) = (connect(0).await?, connect(1).await?);
     one.query_drop("CREATE TABLE t (id INT PRIMARY KEY, k INT, twice INT, pad VARCHAR(100))").await?;
@@ -46,31 +47,84 @@ async fn all_servers_fill_an_index_in() -> Result<()> {
     Ok(conn.query_drop("ADMIN CHECK TABLE t").await?)
 }
 
-/// A job is held to few rows a second, and stays so when its server is killed; the next one has what was finished.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_speed_of_a_job_is_changed_while_it_runs() -> Result<()> {
-    let (mut cluster, mut changer, mut conn) = filled().await?;
-    let mut writer = rutile_tests::process::connect(cluster.sql[1].port, "test").await?;
-    writer.query_drop("BEGIN; UPDATE t SET k = 1 WHERE id = 1").await?;
-    tokio::spawn(async move { changer.query_drop("ALTER TABLE t ADD INDEX k (k)").await });
-    let id = new_job(&mut conn).await?.id;
-    let limit = |rows: u64| format!("ADMIN ALTER DDL JOBS {id} MAX_ROWS_PER_SECOND = {rows}");
-    conn.query_drop(limit(1500)).await?;
-    writer.query_drop("COMMIT").await?;
-    while new_job(&mut conn).await?.rows < 6000 {
-        writer.query_drop("UPDATE t SET k = k + 1 WHERE id IN (1, 30000)").await?;
+/// An ALTER of the first server that does so many rows a second from its beginning. Answers its job, too.
+async fn slowly(
+    cluster: &Cluster,
+    conn: &mut Conn,
+    change: &'static str,
+    rows_per_s: u64,
+) -> Result<(u64, tokio::task::JoinHandle<mysql_async::Result<()>>)> {
+    let mut changer = rutile_tests::process::connect(cluster.sql[0].port, "test").await?;
+    conn.query_drop("BEGIN; UPDATE t SET pad = '' WHERE id = 1").await?;
+    let change = tokio::spawn(async move { changer.query_drop(change).await });
+    let id = new_job(conn).await?.id;
+    limit(conn, id, rows_per_s).await?;
+    conn.query_drop("COMMIT").await?;
+    Ok((id, change))
+}
+
+async fn limit(conn: &mut Conn, job: u64, rows_per_s: u64) -> Result<()> {
+    Ok(conn.query_drop(format!("ADMIN ALTER DDL JOBS {job} MAX_ROWS_PER_SECOND = {rows_per_s}")).await?)
+}
+
+/// A job is held to few rows a second, and stays so when its server is killed after so many rows; the next one has what was finished.
+async fn goes_on_where_it_was(change: &'static str, rows_per_s: u64, rows_before: u64) -> Result<()> {
+    let (mut cluster, _, mut conn) = filled().await?;
+    let (id, _) = slowly(&cluster, &mut conn, change, rows_per_s).await?;
+    while new_job(&mut conn).await?.rows < rows_before {
+        conn.query_drop("UPDATE t SET k = k - 100000 WHERE id IN (1, 30000)").await?;
     }
-    conn.query_drop(limit(1)).await?;
+    limit(&mut conn, id, 1).await?;
     cluster.sql[0].kill();
     // What was not finished is done again.
     let (mut rows, begun) = (ROWS, Instant::now());
-    while rows >= 6000 {
+    while rows >= rows_before {
         ensure!(begun.elapsed() < Duration::from_secs(60), "nobody takes the job over");
         rows = new_job(&mut conn).await?.rows;
     }
     ensure!(rows > 500, "it has begun anew: {rows} rows");
-    conn.query_drop(limit(0)).await?;
+    limit(&mut conn, id, 0).await?;
     wait_until(&mut conn, "SELECT COUNT(*) FROM information_schema.statistics WHERE index_name = 'k'", 1)
         .await?;
     Ok(conn.query_drop("ADMIN CHECK TABLE t").await?)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_speed_of_a_job_is_changed_while_it_runs() -> Result<()> {
+    goes_on_where_it_was("ALTER TABLE t ADD INDEX k (k)", 1500, 6000).await
+}
+
+/// All rows of a unique index are read at one timestamp, up to which garbage collection has come by then.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_job_older_than_the_life_time_of_versions_does_not_begin_anew() -> Result<()> {
+    goes_on_where_it_was("ALTER TABLE t ADD UNIQUE k (k)", 5000, 30_000).await
+}
+
+/// The only store is away for longer than any request is repeated. A job waits for it; a table that was closed to be dropped opens again.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn changes_outlast_an_outage_of_the_stores() -> Result<()> {
+    let (mut cluster, mut dropper, mut conn) = filled().await?;
+    dropper.query_drop("CREATE TABLE kept (id INT PRIMARY KEY); INSERT INTO kept VALUES (1)").await?;
+    let mut holder = rutile_tests::process::connect(cluster.sql[0].port, "test").await?;
+    holder.query_drop("BEGIN; SELECT * FROM kept").await?;
+    let (id, change) = slowly(&cluster, &mut conn, "ALTER TABLE t ADD INDEX k (k)", 2000).await?;
+    while new_job(&mut conn).await?.rows < 2000 {}
+    let dropping =
+        tokio::spawn(async move { dropper.query_drop("SET lock_wait_timeout = 3; DROP TABLE kept").await });
+    let waits = "SELECT COUNT(*) FROM information_schema.processlist WHERE info LIKE '%DROP TABLE%' AND state LIKE 'waiting%'";
+    wait_until(&mut holder, waits, 1).await?;
+    cluster.stores[0].kill();
+    ensure!(dropping.await?.is_err(), "the table is dropped");
+    let begun = Instant::now();
+    let waits = "SELECT COUNT(*) FROM information_schema.processlist WHERE state LIKE '%to be tried again%'";
+    while holder.query_first(waits).await? != Some(1) {
+        ensure!(begun.elapsed() < Duration::from_secs(90), "the job does not say that it waits");
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    cluster.stores[0].restart()?;
+    holder.query_drop("ROLLBACK").await?;
+    limit(&mut conn, id, 0).await?;
+    change.await??;
+    conn.query_drop("ADMIN CHECK TABLE t; SET lock_wait_timeout = 30").await?;
+    wait_until(&mut conn, "SELECT COUNT(*) FROM kept", 1).await
 }

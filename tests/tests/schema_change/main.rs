@@ -3,6 +3,7 @@
 mod backfill;
 mod jobs;
 mod unique;
+mod waits;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -67,7 +67,7 @@ impl Claim {
     pub async fn keep_versions(&self, ts: Timestamp) -> Result<bool> {
         let pd = self.client.pd();
         let smallest = pd.update_service_safe_point(&self.service(), KEPT.as_secs() as i64, ts).await?;
-        Ok(smallest <= ts && pd.gc_safe_point().await? < ts)
+        Ok(smallest <= ts && pd.gc_safe_point().await? <= ts)
     }
 
     /// Nobody needs them any more.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use rutile_client::{TxnMode, TxnOptions};
 
+use super::stages;
 use crate::catalog::Catalog;
 use crate::catalog::job::{Job, JobId, JobState, Stage, Wish, Work};
 use crate::catalog::meta::{self, Meta};
@@ -52,7 +53,7 @@ fn refusal(verb: JobVerb, job: &Job, wish: Option<Wish>) -> Option<(u16, String)
         return Some((8260, format!("Job [{id}] can't be {done}: it is finished")));
     }
     let goes_back = job.state == JobState::RollingBack || wish == Some(Wish::Cancel);
-    let is_almost_done = job.work.as_ref().is_some_and(|work| work.stage >= Stage::Leaving);
+    let is_almost_done = job.work.as_ref().is_some_and(|work| stages::is_irrevocable(work));
     let freezes = |work: &Arc<Work>| work.anew && (!work.in_use || work.stage >= Stage::Frozen);
     let freezes = job.work.as_ref().is_some_and(freezes);
     match verb {

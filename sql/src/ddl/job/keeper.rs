@@ -11,7 +11,7 @@ use super::context::Host;
 use super::progress::Progress;
 use super::run::Runner;
 use super::{queue, step};
-use crate::catalog::job::{JobError, JobId, JobProgress, JobState, Stage};
+use crate::catalog::job::{Job, JobId, JobProgress, JobState, Stage};
 use crate::catalog::meta::{self, Meta};
 use crate::catalog::model::{Change, TableChange, TableId, TableInfo};
 use crate::contained::contained;
@@ -22,7 +22,7 @@ use crate::{Error, Result};
 const TICK: Duration = Duration::from_millis(250);
 /// Ticks between two looks at what is over.
 const FORGET_TICKS: u32 = 60;
-/// A job of this server that it does not run for so long has ended with a fault, and has not just begun.
+/// A job of this server that it does not run for so long was left behind, and has not just begun.
 const BEGIN_MAX: Duration = Duration::from_secs(2);
 /// So many jobs are kept when they are over.
 const HISTORY_MAX: usize = 1000;
@@ -63,10 +63,8 @@ fn changing(host: &Host) -> Vec<(TableId, TableChange)> {
 /// `idle`: since when this server does not run jobs that it has.
 async fn adopt_abandoned(host: &Host, idle: &mut HashMap<u64, Instant>) -> Result<()> {
     let own = host.catalog.server_id();
-    let is_running =
-        |change: &TableChange| change.server == own && host.catalog.has_job(JobId(change.job as i64));
     let mut others = changing(host);
-    others.retain(|(_, change)| !is_running(change));
+    others.retain(|(_, change)| change.server != own || host.catalog.has_left(change));
     let own_jobs = others.iter().map(|(_, change)| change).filter(|change| change.server == own);
     let since = |job: u64| (job, idle.get(&job).copied().unwrap_or_else(Instant::now));
     *idle = own_jobs.map(|change| since(change.job)).collect();
@@ -76,9 +74,9 @@ async fn adopt_abandoned(host: &Host, idle: &mut HashMap<u64, Instant>) -> Resul
     let responding = host.catalog.responding_servers().await?;
     let leads = responding.first() == Some(&own);
     for (table, change) in others {
-        let has_ended = idle.get(&change.job).is_some_and(|since| since.elapsed() > BEGIN_MAX);
+        let is_left = idle.get(&change.job).is_some_and(|since| since.elapsed() > BEGIN_MAX);
         // A server that is slow learns with its next step that the job is another's.
-        if has_ended || leads && !responding.contains(&change.server) {
+        if is_left || leads && !responding.contains(&change.server) {
             adopt(table, change, host).await?;
         }
     }
@@ -86,39 +84,32 @@ async fn adopt_abandoned(host: &Host, idle: &mut HashMap<u64, Instant>) -> Resul
 }
 
 async fn adopt(table: TableId, change: TableChange, host: &Host) -> Result<()> {
-    let id = JobId(change.job as i64);
-    let client = host.catalog.client();
-    let snapshot = client.snapshot(client.timestamp().await?);
-    let Some(mut job) = meta::job(&snapshot, id).await? else { return release(table, change, host).await };
-    let own = host.catalog.server_id();
-    // Also a job that was another server's meanwhile: its task here has to end first, or both would believe to have it.
-    if host.catalog.has_job(id) {
-        return Ok(());
-    }
-    if job.server == own {
-        job.state = JobState::RollingBack;
-        let fault = Error::internal("the schema change ended with an internal error");
-        job.error.get_or_insert_with(|| JobError::of(&fault));
-    }
-    let known = meta::progress(&snapshot, id).await?;
-    job.server = own;
-    let schema = host
-        .catalog
-        .change(|schema, _| {
-            let (database, present) = schema.table_by_id(table).ok_or(Error::SchemaChanged)?;
-            if !present.change.is_some_and(|now| now.is(change)) {
-                return Err(Error::SchemaChanged);
-            }
-            let info =
-                TableInfo { change: Some(step::change_of(&job, change.access)), ..TableInfo::clone(present) };
-            Ok(vec![Change::PutTable(database.id, Arc::new(info)), Change::PutJob(Arc::new(job.clone()))])
-        })
-        .await;
-    match schema {
+    let (id, catalog) = (JobId(change.job as i64), &host.catalog);
+    // Also of a job that was another server's meanwhile: its task here has to end first, or both would believe to have it.
+    let Some(own) = catalog.take_job(id) else { return Ok(()) };
+    let mut adopted = None;
+    let changed = catalog.change_knowing(Some(id), |schema, _, record| {
+        let (database, present) = schema.table_by_id(table).ok_or(Error::SchemaChanged)?;
+        let now = present.change.filter(|now| now.is(change)).ok_or(Error::SchemaChanged)?;
+        adopted = record.map(|record| Job { server: own.server, ..record });
+        // Both are written together: the stores have lost the record. The table stays as it is, and can be used again.
+        let Some(job) = &adopted else { return Ok(vec![present.undo_change(database.id)]) };
+        let info = TableInfo { change: Some(step::change_of(job, now.access)), ..TableInfo::clone(present) };
+        Ok(vec![Change::PutTable(database.id, Arc::new(info)), Change::PutJob(Arc::new(job.clone()))])
+    });
+    let schema = match changed.await {
         // Another server was first, or it has ended.
         Err(Error::SchemaChanged) => return Ok(()),
-        result => drop(result?),
-    }
+        result => result?,
+    };
+    let Some(job) = adopted else {
+        let name = schema.table_by_id(table).map_or("", |(_, table)| &table.name);
+        tracing::error!(job = id.0, table = name, "the record of a schema change is lost: check the table");
+        return Ok(());
+    };
+    // Only now: until then the other server may have noted more, and stored what goes with it.
+    let client = catalog.client();
+    let known = meta::progress(&client.snapshot(client.timestamp().await?), id).await?;
     let stage = job.work.as_ref().map(|work| work.stage);
     // The last rows of a copy come when nobody writes any more.
     let is_of = |known: &JobProgress| {
@@ -127,20 +118,7 @@ async fn adopt(table: TableId, change: TableChange, host: &Host) -> Result<()> {
     let known = known.filter(is_of);
     tracing::info!(job = id.0, kind = job.kind, table = job.table, "goes on with a schema change");
     let progress = known.as_ref().map_or_else(Progress::default, Progress::resumed);
-    drop(Runner::resumed(job, progress, host.clone()).start());
-    Ok(())
-}
-
-/// Both are written together: the stores have lost the job's record. The table stays as it is, and can be used again.
-async fn release(table: TableId, change: TableChange, host: &Host) -> Result<()> {
-    let released = host.catalog.change(|schema, _| {
-        let present = schema.table_by_id(table);
-        let present = present.filter(|(_, present)| present.change.is_some_and(|now| now.is(change)));
-        Ok(present.map(|(database, present)| present.undo_change(database.id)).into_iter().collect())
-    });
-    let schema = released.await?;
-    let name = schema.table_by_id(table).map_or("", |(_, table)| &table.name);
-    tracing::error!(job = change.job, table = name, "the record of a schema change is lost: check the table");
+    drop(Runner::resumed(job, progress, host.clone()).start(own));
     Ok(())
 }
 

@@ -38,7 +38,7 @@ use crate::{Error, Result};
 use super::alter::Altered;
 use context::Host;
 use progress::Halt;
-use run::Runner;
+use run::{Runner, is_outage};
 
 /// How often a client's line in the process list is brought up to date.
 const SHOW_PAUSE: Duration = Duration::from_millis(200);
@@ -186,7 +186,9 @@ pub async fn finish(job: Job, ctx: &StatementContext, catalog: &Arc<Catalog>) ->
         memory: Arc::clone(&ctx.memory),
     };
     let (id, kind) = (job.id, job.kind.clone());
-    let (progress, mut running) = Runner::new(job, host).start();
+    // This server may have stood still since the first step, and have taken the job up as a left one.
+    let Some(own) = catalog.take_job(id) else { return follow(id, ctx, catalog).await };
+    let (progress, mut running) = Runner::new(job, host).start(own);
     let mut killed = false;
     let mut shown = None;
     let done = loop {
@@ -221,11 +223,16 @@ pub async fn finish(job: Job, ctx: &StatementContext, catalog: &Arc<Catalog>) ->
 async fn follow(id: JobId, ctx: &StatementContext, catalog: &Catalog) -> Result<()> {
     loop {
         ctx.check_cancelled()?;
-        let job = meta::job(&catalog.client().snapshot(Timestamp::MAX), id).await?;
-        match job {
-            Some(job) if !job.state.is_over() => {}
-            Some(job) if job.state == JobState::Done => return Ok(()),
-            Some(Job { error: Some(error), .. }) => {
+        match meta::job(&catalog.client().snapshot(Timestamp::MAX), id).await {
+            Err(error) if is_outage(&error) => {}
+            Err(error) => return Err(error),
+            Ok(Some(job)) if !job.state.is_over() => {}
+            Ok(Some(job)) if job.state == JobState::Done => {
+                // The client's next statement is to see it. This server learns it in any case before it commits.
+                drop(catalog.refresh().await);
+                return Ok(());
+            }
+            Ok(Some(Job { error: Some(error), .. })) => {
                 ctx.eval.warnings.push(Level::Note, error.code, error.message.clone());
                 return Err(Error::Mysql { code: error.code, state: "HY000", message: error.message });
             }

@@ -90,6 +90,11 @@ impl Progress {
         *self.kept.lock() = Kept::default();
     }
 
+    /// The rows of ranges that are not finished are to be done again.
+    pub fn rewind(&self) {
+        self.rows_done.store(self.kept.lock().rows, Ordering::Relaxed);
+    }
+
     /// What all ranges of this stage have in common, if they have.
     pub fn anchor(&self) -> Option<Anchor> {
         self.kept.lock().anchor.clone()
@@ -246,13 +251,13 @@ impl Progress {
         self.changed.notify_waiters();
     }
 
-    /// Returns when a pause is over: it goes on, or there is another reason to stop.
-    pub async fn rest(&self) {
+    /// Returns when something holds of the reason to stop.
+    pub async fn until(&self, holds: impl Fn(Option<Halt>) -> bool) {
         loop {
             let changed = self.changed.notified();
             tokio::pin!(changed);
             changed.as_mut().enable();
-            if self.halted() != Some(Halt::Paused) {
+            if holds(self.halted()) {
                 return;
             }
             changed.await;

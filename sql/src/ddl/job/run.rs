@@ -16,6 +16,7 @@ use crate::catalog::infoschema::Ids;
 use crate::catalog::job::{Job, JobError, JobState, Stage, Way, Work};
 use crate::catalog::meta;
 use crate::catalog::model::{Change, InfoSchema};
+use crate::catalog::underway::OwnChange;
 use crate::contained::contained;
 use crate::ddl::copy::{self, Copier};
 use crate::ddl::copy_in_use::{self, Follower};
@@ -32,6 +33,16 @@ const PATIENCE: Duration = Duration::from_secs(3600);
 pub struct Outcome {
     pub affected_rows: u64,
     pub warnings: Vec<Warning>,
+}
+
+/// What a job's record says, beside what its runner knew.
+enum Record {
+    /// The same.
+    Level,
+    /// A step was made whose answer did not come back.
+    Ahead,
+    /// It is over or another server's, or this one stops.
+    Lost,
 }
 
 /// A job on its way, in the server that has it.
@@ -55,28 +66,28 @@ impl Runner {
 
     /// A job that another server has left.
     pub fn resumed(job: Job, progress: Progress, host: Host) -> Runner {
+        if job.state == JobState::Paused {
+            progress.halt(Halt::Paused);
+        }
         Runner { progress: Arc::new(progress), has_copied: true, ..Runner::new(job, host) }
     }
 
     /// Runs it in a task of its own.
-    pub fn start(self) -> (Arc<Progress>, JoinHandle<Result<Outcome>>) {
+    pub fn start(mut self, own: OwnChange) -> (Arc<Progress>, JoinHandle<Result<Outcome>>) {
         let progress = Arc::clone(&self.progress);
-        let (id, catalog) = (self.job.id, Arc::clone(&self.host.catalog));
-        catalog.job_begins(id);
         let running = tokio::spawn(async move {
             let report =
                 tokio::spawn(report::keep(self.job.clone(), self.host.clone(), Arc::clone(&self.progress)));
-            let (progress, claim) = (Arc::clone(&self.progress), self.claim());
             let done = contained("schema change", self.run()).await;
             report.abort();
-            if progress.was_anchored()
-                && progress.halted() != Some(Halt::LetGo)
-                && let Err(error) = claim.release_versions().await
+            if self.progress.was_anchored()
+                && self.progress.halted() != Some(Halt::LetGo)
+                && let Err(error) = self.claim().release_versions().await
             {
                 tracing::debug!(%error, "old versions are kept for a while");
             }
-            catalog.job_ends(id);
-            done
+            drop(own);
+            done.map(|()| self.outcome)
         });
         (progress, running)
     }
@@ -85,13 +96,14 @@ impl Runner {
         Claim::new(&self.job, self.host.catalog.client())
     }
 
-    /// What another server has begun goes on where it can.
+    /// What was broken off, here or in another server, goes on where it can.
     async fn resume(&mut self) -> Result<()> {
         if let Some(anchor) = self.progress.anchor()
             && !self.claim().keep_versions(Timestamp(anchor.at)).await?
         {
             self.progress.restart();
         }
+        self.progress.rewind();
         let work = self.work()?;
         if work.in_use && work.stage == Stage::Frozen {
             // Nobody is to wait while the copy is looked at.
@@ -100,7 +112,7 @@ impl Runner {
         Ok(())
     }
 
-    async fn run(mut self) -> Result<Outcome> {
+    async fn run(&mut self) -> Result<()> {
         if self.job.state == JobState::RollingBack {
             self.roll_back(false).await;
             return Err(Error::QueryInterrupted);
@@ -114,34 +126,46 @@ impl Runner {
                 }
                 self.go_on().await
             };
-            let Err(error) = going.await else { return Ok(self.outcome) };
-            let why = self.progress.halted();
-            if why == Some(Halt::LetGo) || !self.is_own().await {
-                self.progress.halt(Halt::LetGo);
-                return Err(error);
+            let Err(error) = contained("schema change", going).await else { return Ok(()) };
+            match self.read_record().await {
+                Record::Lost => return Err(error),
+                Record::Ahead => continue,
+                Record::Level => {}
             }
-            if self.work()?.stage >= Stage::Leaving {
+            if stages::is_irrevocable(&*self.work()?) {
                 tracing::info!(job = self.job.id.0, %error, "a schema change that cannot be undone goes on");
-                self.progress.go_on();
                 tokio::time::sleep(AGAIN_PAUSE).await;
                 continue;
             }
+            let why = self.progress.halted();
             let error = match (why, error) {
-                // A pause may be over before the work has noticed that it was to stop. A server that stood still may have lost its locks.
-                (Some(Halt::Paused), _) | (None, Error::QueryInterrupted | Error::WriteConflict { .. }) => {
-                    if let Err(error) = self.pause().await {
-                        tracing::info!(job = self.job.id.0, %error, "a schema change is still to be paused");
-                        tokio::time::sleep(AGAIN_PAUSE).await;
-                    }
-                    continue;
-                }
                 (Some(Halt::Cancelled), _) => cancelled(),
                 (Some(Halt::Killed), _) => Error::QueryInterrupted,
-                (_, error) => error,
+                (Some(Halt::LetGo), error) => return Err(error),
+                (None, error) if !is_passing(&error) => error,
+                (Some(Halt::Paused) | None, error) => {
+                    self.break_off(&error).await;
+                    is_resumed = true;
+                    continue;
+                }
             };
             self.job.error = Some(JobError::of(&error));
             self.roll_back(why.is_some()).await;
             return Err(error);
+        }
+    }
+
+    /// Leaves the work as it is until it can go on: at once, after a pause, or when the stores are back.
+    async fn break_off(&mut self, cause: &Error) {
+        self.follower = None;
+        if is_outage(cause) {
+            tracing::info!(job = self.job.id.0, error = %cause, "a schema change waits for the cluster");
+            let _shown = self.progress.stage().enter(format!("to be tried again: {cause}"));
+            tokio::time::sleep(AGAIN_PAUSE).await;
+        }
+        if let Err(error) = self.pause().await {
+            tracing::info!(job = self.job.id.0, %error, "a schema change is still to be paused");
+            tokio::time::sleep(AGAIN_PAUSE).await;
         }
     }
 
@@ -175,14 +199,14 @@ impl Runner {
                 work.target.foreign_keys.iter().filter(|key| !key.state.is_public()).cloned().collect();
             tables.extend(foreign_key::parents(&keys, table, &self.host.catalog.snapshot()));
         }
-        let limit = match work.stage >= Stage::Leaving {
-            true => PATIENCE,
-            false => Duration::from_millis(work.settings.wait_ms),
-        };
-        let halted = self.progress.token();
+        let is_irrevocable = stages::is_irrevocable(&work);
+        let limit = if is_irrevocable { PATIENCE } else { Duration::from_millis(work.settings.wait_ms) };
+        // What was asked a moment too late is not heeded.
+        let stops = |why: Option<Halt>| why.is_some_and(|why| why == Halt::LetGo || !is_irrevocable);
         tokio::select! {
+            biased;
+            () = self.progress.until(stops) => Err(Error::QueryInterrupted),
             waited = self.host.catalog.wait_for_version(work.since, &tables, limit, self.progress.stage()) => waited,
-            () = halted.cancelled() => Err(Error::QueryInterrupted),
         }
     }
 
@@ -242,7 +266,7 @@ impl Runner {
                     target.auto_increment = target.auto_increment.max(copied.next_auto_id);
                 });
                 if work.way == Way::Copy {
-                    self.outcome.affected_rows += copied.rows;
+                    self.outcome.affected_rows = copied.rows;
                 }
             }
             Stage::Judged if work.settings.foreign_key_checks => {
@@ -299,7 +323,7 @@ impl Runner {
         Ok(())
     }
 
-    /// Changes the catalog, and the job's record with it.
+    /// Changes the catalog, and the job's record with it, if that is as this server knows it.
     async fn change(
         &self,
         mut decide: impl FnMut(&InfoSchema, &mut Ids) -> Result<(Job, Vec<Change>)>,
@@ -307,7 +331,10 @@ impl Runner {
         let mut changed = None;
         self.host
             .catalog
-            .change(|schema, ids| {
+            .change_knowing(Some(self.job.id), |schema, ids, record| {
+                if !record.is_some_and(|record| record.is_level_with(&self.job)) {
+                    return Err(Error::SchemaChanged);
+                }
                 let (job, mut changes) = decide(schema, ids)?;
                 if !changes.iter().any(|change| matches!(change, Change::PutJob(_))) {
                     changes.push(Change::PutJob(Arc::new(job.clone())));
@@ -319,11 +346,30 @@ impl Runner {
         changed.ok_or(Error::SchemaChanged)
     }
 
-    /// Whether this server still has the job; it seems so as long as nobody can be asked.
-    async fn is_own(&self) -> bool {
-        let snapshot = self.host.catalog.client().snapshot(Timestamp::MAX);
-        let known = meta::job(&snapshot, self.job.id).await;
-        !matches!(known, Ok(known) if known.as_ref().is_none_or(|known| known.server != self.job.server || known.state.is_over()))
+    /// Finds out how the job stands after a failure, however long that takes.
+    async fn read_record(&mut self) -> Record {
+        let catalog = Arc::clone(&self.host.catalog);
+        let (client, id, stage) = (catalog.client(), self.job.id, Arc::clone(self.progress.stage()));
+        let mut shown = None;
+        while self.progress.halted() != Some(Halt::LetGo) {
+            let reading = async {
+                let record = meta::job(&client.snapshot(client.timestamp().await?), id).await?;
+                catalog.refresh().await.map(|()| record)
+            };
+            match reading.await {
+                Ok(Some(record)) if record.is_level_with(&self.job) => return Record::Level,
+                Ok(Some(record)) if record.server == self.job.server && !record.state.is_over() => {
+                    self.job.work = record.work;
+                    return Record::Ahead;
+                }
+                Ok(_) => self.progress.halt(Halt::LetGo),
+                Err(error) => {
+                    shown.get_or_insert_with(|| stage.enter(format!("to be tried again: {error}")));
+                    tokio::time::sleep(AGAIN_PAUSE).await;
+                }
+            }
+        }
+        Record::Lost
     }
 
     /// Rests until somebody wants it to go on, or to be undone.
@@ -331,11 +377,13 @@ impl Runner {
         let work = self.work()?;
         if work.anew && work.stage > Stage::Copying {
             // Nobody is to wait for the table meanwhile.
-            self.follower = None;
             self.step(Stage::Copying).await?;
         }
+        if self.progress.halted() != Some(Halt::Paused) && self.job.state != JobState::Paused {
+            return Ok(());
+        }
         self.record(JobState::Paused).await?;
-        self.progress.rest().await;
+        self.progress.until(|why| why != Some(Halt::Paused)).await;
         // If this cannot be written down now, the next step does it.
         self.job.state = JobState::Running;
         self.record(JobState::Running).await
@@ -368,16 +416,28 @@ impl Runner {
                 // A transaction that is open for longer may find a duplicate that is none: it does no harm.
                 Ok(()) => drop(self.wait().await),
                 Err(error) => {
-                    if !self.is_own().await {
-                        // Nobody could be asked before: whoever has it tells the client what becomes of it.
-                        return self.progress.halt(Halt::LetGo);
-                    }
                     tracing::warn!(job = self.job.id.0, %error, "a schema change is still to be undone");
-                    tokio::time::sleep(AGAIN_PAUSE).await;
+                    match self.read_record().await {
+                        // The record tells the client what has become of it.
+                        Record::Lost => return,
+                        Record::Ahead => drop(self.wait().await),
+                        Record::Level => tokio::time::sleep(AGAIN_PAUSE).await,
+                    }
                 }
             }
         }
     }
+}
+
+/// Whether the cluster could not be reached: that is no reason to give a job up.
+pub fn is_outage(error: &Error) -> bool {
+    matches!(error, Error::PdUnavailable { .. } | Error::RegionUnavailable { .. } | Error::ResultUndetermined)
+}
+
+/// Whether the same work may succeed the next time. A pause may be over before the work has noticed that it was to stop; a server that
+/// stood still may have lost its locks.
+fn is_passing(error: &Error) -> bool {
+    is_outage(error) || matches!(error, Error::QueryInterrupted | Error::WriteConflict { .. })
 }
 
 pub fn cancelled() -> Error {

@@ -58,6 +58,11 @@ pub fn back(work: &Work) -> Stage {
     Stage::Begun
 }
 
+/// Whether there is no way back: dropped indexes have lost entries, or clients may have used what was added.
+pub fn is_irrevocable(work: &Work) -> bool {
+    work.stage >= Stage::Leaving || work.stage == Stage::Public && back(work) != Stage::Begun
+}
+
 /// Whether rows are looked at in this stage.
 pub fn has_work(work: &Work, stage: Stage) -> bool {
     match stage {

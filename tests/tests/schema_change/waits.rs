@@ -1,0 +1,87 @@
+//! Whom a change waits for, and what can be asked of it meanwhile.
+
+use super::jobs::new_job;
+use super::unique::begin;
+use super::*;
+
+const USE: &str = "SELECT * FROM s.t";
+const PATIENCE: Duration = Duration::from_secs(30);
+
+type Change = tokio::task::JoinHandle<mysql_async::Result<()>>;
+
+async fn aside(db: &Playground, statement: &'static str) -> Result<Change> {
+    let mut changer = db.connect("").await?;
+    Ok(tokio::spawn(async move { changer.query_drop(statement).await }))
+}
+
+async fn two_tables(db: &Playground) -> Result<Conn> {
+    let mut conn = db.connect("").await?;
+    conn.query_drop("CREATE DATABASE s").await?;
+    for table in ["t", "other"] {
+        conn.query_drop(format!("CREATE TABLE s.{table} (id INT PRIMARY KEY, k INT, KEY k (k))")).await?;
+        conn.query_drop(format!("INSERT INTO s.{table} VALUES (1, 1)")).await?;
+    }
+    Ok(conn)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_transaction_of_another_server_holds_up_its_own_tables_only() -> Result<()> {
+    let mut db = Playground::start()?;
+    let mut conn = two_tables(&db).await?;
+    let second = SqlServer::start(&db)?;
+    let mut holder = rutile_tests::process::connect(second.port, "").await?;
+    holder.query_drop(format!("BEGIN; {USE}")).await?;
+    let change = aside(&db, "ALTER TABLE s.t ADD INDEX a (k, id)").await?;
+    new_job(&mut conn).await?;
+    conn.query_drop("SET lock_wait_timeout = 20").await?;
+    conn.query_drop("ALTER TABLE s.other ADD INDEX a (k, id)").await?;
+    conn.query_drop("DROP TABLE s.other").await?;
+    let named = format!("state LIKE '%connection {} of another SQL server'", holder.id());
+    wait_until(&mut conn, &format!("SELECT COUNT(*) FROM information_schema.processlist WHERE {named}"), 1)
+        .await?;
+    holder.query_drop("COMMIT").await?;
+    change.await??;
+    drop(second);
+    db.stop()
+}
+
+/// The wish is written down while the job could be undone, and found when it cannot.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_job_ends_that_is_cancelled_a_moment_too_late() -> Result<()> {
+    let mut db = Playground::start()?;
+    let mut conn = two_tables(&db).await?;
+    let mut before = begin(&db, USE).await?;
+    let change = aside(&db, "ALTER TABLE s.t DROP INDEX k").await?;
+    let job = new_job(&mut conn).await?;
+    let mut behind = begin(&db, USE).await?;
+    before.query_drop(format!("ADMIN CANCEL DDL JOBS {}; COMMIT", job.id)).await?;
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    behind.query_drop("COMMIT").await?;
+    match tokio::time::timeout(PATIENCE, change).await.context("the job does not end")?? {
+        Err(mysql_async::Error::Server(error)) if error.code == 8214 => {}
+        done => done?,
+    }
+    conn.query_drop("ADMIN CHECK TABLE s.t").await?;
+    db.stop()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_column_that_clients_have_written_to_is_not_taken_back() -> Result<()> {
+    let mut db = Playground::start()?;
+    let mut conn = two_tables(&db).await?;
+    let mut before = begin(&db, USE).await?;
+    let change = aside(&db, "ALTER TABLE s.t ADD COLUMN c INT, DROP COLUMN k").await?;
+    let job = new_job(&mut conn).await?;
+    let mut behind = begin(&db, USE).await?;
+    before.query_drop("COMMIT").await?;
+    let is_there =
+        "SELECT COUNT(*) FROM information_schema.columns WHERE table_schema = 's' AND column_name = 'c'";
+    wait_until(&mut conn, is_there, 1).await?;
+    conn.query_drop("UPDATE s.t SET c = 7").await?;
+    let refused = conn.query_drop(format!("ADMIN CANCEL DDL JOBS {}", job.id)).await;
+    ensure!(matches!(&refused, Err(mysql_async::Error::Server(e)) if e.code == 8226), "{refused:?}");
+    behind.query_drop("COMMIT").await?;
+    change.await??;
+    wait_until(&mut conn, "SELECT c FROM s.t", 7).await?;
+    db.stop()
+}
