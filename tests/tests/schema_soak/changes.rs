@@ -102,9 +102,9 @@ pub async fn change(mut client: Client, table: usize, mut rng: StdRng) {
         let Some(shown) = definition(&mut client, name).await else { continue };
         let clauses = choose(&shown, table, &mut rng);
         if clauses == EXCHANGE {
-            exchange(&mut client, name).await;
+            exchange(&mut client, name, &shown).await;
         } else if !clauses.is_empty() {
-            alter(&mut client, name, &clauses).await;
+            alter(&mut client, name, &shown, &clauses).await;
         }
         drop(changing);
         if rng.random_bool(0.1) {
@@ -146,8 +146,8 @@ fn choose(shown: &str, table: usize, rng: &mut StdRng) -> String {
     chosen.join(", ")
 }
 
-/// Answers whether it is done.
-async fn alter(client: &mut Client, table: &str, clauses: &str) -> bool {
+/// Changes a table that was as `shown` a moment ago. Answers whether it is done.
+async fn alter(client: &mut Client, table: &str, shown: &str, clauses: &str) -> bool {
     let soak = client.soak.clone();
     let begun = std::time::Instant::now();
     let done = client.run(&format!("ALTER TABLE {table} {clauses}")).await;
@@ -173,6 +173,10 @@ async fn alter(client: &mut Client, table: &str, clauses: &str) -> bool {
                 }
                 // What is to be added is there, or what is to be changed is not: a change went on whose client lost its server.
                 1060 | 1061 | 1068 | 1091 | 1505..=1520 | 1826 | 3821 | 3822 => true,
+                // The same, if the partitions are others by now than the clauses were chosen for.
+                1480 | 1492 | 1493 | 1735 | 1736 => {
+                    definition(client, table).await.is_none_or(|now| now != shown)
+                }
                 _ => false,
             };
             if !is_promised {
@@ -188,9 +192,9 @@ async fn alter(client: &mut Client, table: &str, clauses: &str) -> bool {
 }
 
 /// Rows of nobody come in and go out by another table.
-async fn exchange(client: &mut Client, table: &str) {
+async fn exchange(client: &mut Client, table: &str, shown: &str) {
     const ROWS: i64 = 5;
-    if !alter(client, table, "TRUNCATE PARTITION extra").await {
+    if !alter(client, table, shown, "TRUNCATE PARTITION extra").await {
         return;
     }
     let values: Vec<String> = (0..ROWS).map(|id| format!("({0}, -1, {0}, 1, 's')", 1_500_000 + id)).collect();
@@ -208,7 +212,7 @@ async fn exchange(client: &mut Client, table: &str) {
             Err(_) => return,
         }
     }
-    if !alter(client, table, EXCHANGE).await {
+    if !alter(client, table, shown, EXCHANGE).await {
         return;
     }
     for (table, rows) in [(table, ROWS), ("aside", 0)] {
@@ -240,8 +244,7 @@ pub async fn interfere(mut client: Client, mut rng: StdRng) {
 /// The jobs of a table, or of any, that are not over.
 pub async fn running(client: &mut Client, table: &str) -> Vec<u64> {
     let question = format!("ADMIN SHOW DDL JOBS WHERE TABLE_NAME LIKE '{table}'");
-    let shown = client.ask::<mysql_async::Row>(&question).await;
-    let rows = shown.map_or_else(|_| Vec::new(), |(rows, _)| rows);
+    let rows = client.insist::<mysql_async::Row>(&question).await;
     let is_over = |state: &str| matches!(state, "synced" | "cancelled" | "rollback done");
     let job = |row: mysql_async::Row| Some((row.get::<u64, _>("JOB_ID")?, row.get::<String, _>("STATE")?));
     rows.into_iter().filter_map(job).filter(|(_, state)| !is_over(state)).map(|(id, _)| id).collect()

@@ -160,6 +160,7 @@ impl Nemesis {
             let is_ready = !is_harmed
                 && self.cluster.sql[at].log().get(*before..).is_some_and(|new| new.contains(READY));
             if is_ready {
+                self.soak.note(&format!("{} is ready", self.cluster.sql[at].name));
                 self.soak.troubles.set(at, Trouble::Until(Some(Instant::now())));
             }
             !is_ready

@@ -1,7 +1,7 @@
 //! Schema changes without end: three SQL servers and three stores as processes of their own, clients that write, others that change
 //! the same tables, and faults. Nobody loses a row, no index misses one, and clients see only errors that they are promised.
 //!
-//! `SCHEMA_SOAK_SECONDS=3600 SCHEMA_SOAK_SEED=7 cargo test --release --workspace --test schema_soak -- --nocapture` (150 s unless said).
+//! `SCHEMA_SOAK_SECONDS=3600 SCHEMA_SOAK_SEED=7 cargo test --release --workspace --test schema_soak -- --nocapture` (180 s unless said).
 //! All choices follow from the seed; when they meet does not.
 
 mod cases;
@@ -29,6 +29,11 @@ use faults::{Nemesis, Troubles};
 /// Small regions, so that they split meanwhile; logs are short, so that stores that were away need snapshots.
 const RAFT_SETTINGS: &str = "region-size-max = '256KiB'\nregion-split-size = '128KiB'\nsplit-check-diff = '32KiB'\n\
     log-gc-interval = '1s'\nlog-gc-keep = 32\nlog-gc-lag-max = 512\n";
+/// Regions are merged meanwhile, too, above all those of what was dropped.
+const SCHEDULE_SETTINGS: [(&str, &str); 2] =
+    [("split-merge-interval-s", "30"), ("max-merge-region-size-bytes", "65536")];
+/// Garbage is collected meanwhile, although no server lives for long.
+const SQL_SETTINGS: &str = "gc_life_time_seconds = 60";
 const SQL_SERVERS: usize = 3;
 const STORES: usize = 3;
 const WRITERS: usize = 6;
@@ -130,12 +135,15 @@ async fn run(soak: &Arc<Soak>, cluster: Cluster, length: Duration) -> Result<Clu
 async fn tables_change_while_clients_write_and_servers_die() -> Result<()> {
     let clock = SystemTime::now().duration_since(UNIX_EPOCH)?.subsec_nanos();
     let seed = setting("SCHEMA_SOAK_SEED", u64::from(clock));
-    let length = Duration::from_secs(setting("SCHEMA_SOAK_SECONDS", 150));
+    let length = Duration::from_secs(setting("SCHEMA_SOAK_SECONDS", 180));
     println!("SCHEMA_SOAK_SEED={seed}");
     let mut cluster = Cluster::start_configured(RAFT_SETTINGS)?;
     cluster.add_stores(STORES)?;
+    for (name, value) in SCHEDULE_SETTINGS {
+        cluster.ctl(&["config", "set", name, value])?;
+    }
     for _ in 0..SQL_SERVERS {
-        cluster.add_sql()?;
+        cluster.add_sql_configured(SQL_SETTINGS)?;
     }
     model::create(&mut cluster.connect("").await?).await?;
     let soak = Arc::new(Soak {
@@ -150,6 +158,7 @@ async fn tables_change_while_clients_write_and_servers_die() -> Result<()> {
         counts: Mutex::default(),
     });
     let mut cluster = run(&soak, cluster, length).await?;
+    println!("{:8} regions in the end", cluster.regions()?.len());
     for (what, count) in soak.counts.lock().unwrap().iter() {
         println!("{count:8} {what}");
     }
