@@ -9,12 +9,14 @@ use super::lock::Lock;
 use super::write::{WriteRef, WriteType};
 use super::{LockEffect, ReadOptions, Result, STEPS_BEFORE_SEEK_MAX, blocked, lock_effect};
 use crate::engine::{Cf, IterOptions};
+use crate::raftstore::journal::Journal;
 use crate::raftstore::{RegionIterator, RegionSnapshot};
 
 /// The first `limit` keys (request form) of `[lower, upper)` (PD form) with a value or a removal committed after `since` and not after
-/// the options' timestamp. A lock that a read at that timestamp must not pass is an error.
+/// the options' timestamp. A lock that a read at that timestamp must not pass is an error. As far as the journal knows, no other keys are looked at.
 pub fn changed_since(
     snapshot: &RegionSnapshot,
+    journal: Option<&Journal>,
     lower: &[u8],
     upper: &[u8],
     options: &ReadOptions,
@@ -30,8 +32,26 @@ pub fn changed_since(
     check_locks(snapshot, bounds(), options)?;
     let mut changed = Vec::new();
     let mut writes = snapshot.iter(Cf::Write, bounds());
+    let mut rest = None;
+    while changed.len() < limit
+        && let Some(journal) = journal
+        && let Some(keys) =
+            journal.changed(rest.as_deref().unwrap_or(lower), upper, since, limit - changed.len())
+    {
+        let Some(last) = keys.last() else { return Ok(changed) };
+        rest = Some(append_ts(last, Timestamp::ZERO));
+        for key in &keys {
+            writes.seek(&append_ts(key, options.ts))?;
+            if is_changed(&mut writes, key, options.ts, since)? {
+                changed.push(Bytes::from(codec::decode_bytes_exact(key)?));
+            }
+        }
+    }
+    match &rest {
+        Some(rest) => writes.seek(rest)?,
+        None => writes.seek_to_first()?,
+    };
     let mut encoded = Vec::with_capacity(64);
-    writes.seek_to_first()?;
     while writes.valid() && changed.len() < limit {
         encoded.clear();
         encoded.extend_from_slice(split_ts(writes.key())?.0);
@@ -67,7 +87,7 @@ pub(super) fn on_key(writes: &RegionIterator, encoded: &[u8]) -> bool {
     writes.valid() && split_ts(writes.key()).is_ok_and(|(key, _)| key == encoded)
 }
 
-/// The cursor is on the newest version of the key.
+/// The cursor is on the newest version of the key, or on the newest up to `until`.
 fn is_changed(
     writes: &mut RegionIterator,
     encoded: &[u8],

@@ -1,4 +1,4 @@
-//! Which keys of a region were committed lately, so that a continuous backup need not look at the others.
+//! Which keys of a region were committed lately, so that who follows its changes (a continuous backup, a copy of a table) need not look at the others.
 //!
 //! Invariant: every version after `complete_after` that can be seen has its key here. A journal is begun, and then given a fresh timestamp: what was
 //! applied before it began was committed no later than that. Whatever is not a plain write ends it, and so does a lack of room or of readers.
@@ -85,8 +85,8 @@ impl Journal {
         }
     }
 
-    /// The keys of `[start, end)` with a version after `since`, if all are known. To be asked after the snapshot is taken.
-    pub fn changed(&self, start: &[u8], end: &[u8], since: Timestamp) -> Option<Vec<Vec<u8>>> {
+    /// The first `limit` keys of `[start, end)` with a version after `since`, if all are known. To be asked after the snapshot is taken.
+    pub fn changed(&self, start: &[u8], end: &[u8], since: Timestamp, limit: usize) -> Option<Vec<Vec<u8>>> {
         let mut state = self.0.lock();
         let complete_after = state.complete_after.filter(|ts| *ts <= since)?;
         let old = Timestamp::compose(since.physical_ms().saturating_sub(KEPT_MS), 0);
@@ -94,6 +94,6 @@ impl Journal {
             state.forget(old);
         }
         let keys = state.keys.range::<[u8], _>((Bound::Included(start), Bound::Excluded(end)));
-        Some(keys.filter(|(_, ts)| **ts > since).map(|(key, _)| key.clone()).collect())
+        Some(keys.filter(|(_, ts)| **ts > since).map(|(key, _)| key.clone()).take(limit).collect())
     }
 }

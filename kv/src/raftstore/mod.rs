@@ -37,7 +37,7 @@ mod clock;
 mod command;
 mod context;
 pub(crate) mod ingest;
-mod journal;
+pub mod journal;
 pub(crate) mod keys;
 mod load;
 mod messages;

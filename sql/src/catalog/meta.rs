@@ -7,7 +7,7 @@
 //! m/n                      last id given to a database or table, decimal text
 //! m/d database_id          DatabaseInfo as JSON
 //! m/t database_id table_id  TableInfo as JSON
-//! m/s server_id            an SQL server and the oldest schema it may use: ServerEntry as JSON
+//! m/s server_id            an SQL server and the definitions it may use: ServerEntry as JSON
 //! m/a                      the schema version that changed accounts last, decimal text
 //! m/b                      the bindings of plans: Bindings as JSON
 //! m/c version              what a schema version has changed, of the last ones: Touched as JSON

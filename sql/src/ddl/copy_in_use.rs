@@ -2,7 +2,7 @@
 //!
 //! The rows are read at one timestamp S and go to the new table as table files; its indexes are filled from them. Then what was written to the
 //! old table since S is found by the keys' versions, and the rows made of them are replaced, round after round, each up to a later
-//! timestamp. The last round is for the time when nobody writes any more, and is short.
+//! timestamp. The last round is for the time when nobody writes any more, and is short: the stores find its rows in their journals.
 //!
 //! All of that is at timestamps that are written down before anything is stored, and repeating a piece or a round changes nothing: so
 //! another server can go on with it. What is not committed at S is written only by who has the job ([`Claim::hold`]).
@@ -11,6 +11,7 @@
 //! given to them) is left to [`super::copy`].
 
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::stream::FuturesUnordered;
@@ -34,6 +35,10 @@ use super::job::progress::Progress;
 const BATCH_ROWS: usize = 512;
 /// After a round over fewer changed rows the rest can be done while writers wait.
 const ROWS_FEW: usize = 2000;
+/// If it took no longer than this. Otherwise the stores have looked at all rows, as they had no journals of the changes.
+const ROUND_SHORT: Duration = Duration::from_millis(300);
+/// After so many such rounds they have them: one begins them, the next one starts before that.
+const ROUNDS_UNJOURNALED: usize = 2;
 /// Rounds before writers have to wait, however much they write.
 const ROUNDS_MAX: usize = 12;
 
@@ -84,6 +89,21 @@ pub fn first_id(old: &TableInfo, new: &TableInfo) -> TableId {
     new.ids_beside(old).first().copied().unwrap_or(new.id)
 }
 
+fn changes_since(ts: Timestamp) -> ScanOptions {
+    ScanOptions { changed_since: Some(ts), follows_changes: true, ..ScanOptions::default() }
+}
+
+/// Has each region of the old table note what is written from now on, by asking it of one key.
+async fn begin_journals(copy: &Copier, client: &Client) -> Result<()> {
+    let now = client.snapshot(client.timestamp().await?);
+    for id in copy.old.ids_beside(&copy.new) {
+        for (_, part) in client.regions(&row::row_range(id)).await? {
+            now.scan(KeyRange::point(&part.start), changes_since(now.ts())).collect().await?;
+        }
+    }
+    Ok(())
+}
+
 impl Follower {
     /// Copies a table, and what is written to it meanwhile but for little. `None`: that has to be done row after row.
     pub async fn begin(
@@ -96,6 +116,9 @@ impl Follower {
             return Ok(None);
         }
         let client = &ctx.client;
+        if progress.anchor().is_none() {
+            begin_journals(&copy, client).await?;
+        }
         let ts = progress.anchored(first_id(&copy.old, &copy.new), client).await?;
         let anchor = progress.anchor().unwrap_or_default();
         let (rows, last_auto_id) = (anchor.rows, anchor.last_auto_id);
@@ -120,9 +143,14 @@ impl Follower {
         }
         // What follows does not rest for others: they write meanwhile, and wait in the end.
         follower.at = client.snapshot(follower.at.ts());
+        let mut long_rounds = 0;
         for _ in 0..ROUNDS_MAX {
+            let begun = Instant::now();
             if follower.catch_up(ctx, progress).await? < ROWS_FEW {
-                break;
+                if begun.elapsed() < ROUND_SHORT || long_rounds == ROUNDS_UNJOURNALED {
+                    break;
+                }
+                long_rounds += 1;
             }
         }
         Ok(Some(follower))
@@ -258,8 +286,7 @@ impl Follower {
         let mut count = 0;
         for comes in [false, true] {
             for id in self.copy.old.ids_beside(&self.copy.new) {
-                let since = ScanOptions { changed_since: Some(self.at.ts()), ..ScanOptions::default() };
-                let mut pages = to.scan(row::row_range(id), since);
+                let mut pages = to.scan(row::row_range(id), changes_since(self.at.ts()));
                 while let Some(page) = pages.next_page().await? {
                     let keys: Vec<Bytes> = page.into_iter().map(|pair| pair.key).collect();
                     for keys in keys.chunks(BATCH_ROWS) {

@@ -2,6 +2,7 @@
 
 mod backfill;
 mod jobs;
+mod journal;
 mod unique;
 mod waits;
 

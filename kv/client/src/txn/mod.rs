@@ -133,4 +133,6 @@ pub struct ScanOptions {
     pub key_only: bool,
     /// Only keys that were written after this timestamp, removed ones included, without values. Not in reverse.
     pub changed_since: Option<Timestamp>,
+    /// Changes will be asked for again: the stores note them for a while, so that it costs by what was written and not by what is stored.
+    pub follows_changes: bool,
 }

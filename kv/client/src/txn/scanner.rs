@@ -34,6 +34,7 @@ pub struct Scanner {
     reverse: bool,
     key_only: bool,
     changed_since: Option<Timestamp>,
+    follows_changes: bool,
     limit_left: usize,
     page: usize,
     own: VecDeque<OwnWrite>,
@@ -53,6 +54,7 @@ impl Scanner {
             reverse: options.reverse,
             key_only: options.key_only,
             changed_since: options.changed_since,
+            follows_changes: options.follows_changes,
             limit_left: options.limit.unwrap_or(usize::MAX),
             page: FIRST_PAGE,
             own,
@@ -203,6 +205,7 @@ impl Scanner {
             reverse: self.reverse,
             max_bytes: ANSWER_BYTES_MAX,
             changed_since: self.changed_since.map_or(0, |ts| ts.0),
+            follows_changes: self.follows_changes,
             ..Default::default()
         }
     }

@@ -31,15 +31,11 @@ impl Scheduler {
             upper = snapshot.region().end_key.to_vec();
         }
         let wants_changes = req.content() == Content::History && !req.whole;
-        let journal = snapshot.changed().filter(|_| wants_changes).map(|changed| changed.journal());
-        if let Some(journal) = journal.as_ref().filter(|journal| journal.is_new())
-            && let Ok(fresh) = self.timestamp().await
-        {
-            journal.open(fresh);
-        }
+        let journal = if wants_changes { self.journal(&snapshot).await } else { None };
         let req = req.clone();
         let work = move || {
-            let changed = journal.and_then(|journal| journal.changed(&lower, &upper, Timestamp(req.since)));
+            let changed =
+                journal.and_then(|journal| journal.changed(&lower, &upper, Timestamp(req.since), usize::MAX));
             export(&snapshot, (&lower, &upper), changed, &options, &req)
         };
         Ok(blocking(ctx.priority(), work).await??)

@@ -1,5 +1,7 @@
 //! KvScan.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use rutile_expr::background;
 use rutile_proto::ids::Timestamp;
@@ -11,12 +13,22 @@ use crate::mvcc::pair::{Arena, PairKey};
 use crate::mvcc::scanner::Scanner;
 use crate::mvcc::version_cache::{Miss, VersionCache};
 use crate::mvcc::{self, ReadOptions};
+use crate::raftstore::journal::Journal;
 use crate::raftstore::{Flow, RegionSnapshot};
 use crate::txn::error::{Error, Result};
 use crate::txn::replica_read::ReadScope;
 use crate::txn::scheduler::Scheduler;
 
 impl Scheduler {
+    /// The journal of a snapshot's region. If there was none, it knows what is committed from now on.
+    pub(super) async fn journal(&self, snapshot: &RegionSnapshot) -> Option<Arc<Journal>> {
+        let journal = snapshot.changed()?.journal();
+        if journal.is_new() {
+            journal.open(self.timestamp().await.ok()?);
+        }
+        Some(journal)
+    }
+
     /// A range at one timestamp. A page shorter than `limit` says that the region's part of the range is exhausted, unless the
     /// request bounds its bytes and the answer says that it was cut short.
     pub async fn scan(&self, req: &ScanRequest) -> Result<ScanResponse> {
@@ -44,7 +56,9 @@ impl Scheduler {
         let snapshot = self.read_snapshot(&ctx, &options, ReadScope::Range(start, end)).await?;
         self.check_safe_point(options.ts)?;
         if req.changed_since > 0 {
-            return changed_keys(snapshot, lower, upper, options, req).await;
+            let journal =
+                if req.follows_changes && lower < upper { self.journal(&snapshot).await } else { None };
+            return changed_keys(snapshot, journal, lower, upper, options, req).await;
         }
         let (pairs, cut_short) = if req.limit <= INLINE_SCAN_LIMIT {
             let pairs = scan_pairs(&snapshot, &lower, &upper, reverse, options, page)?;
@@ -73,6 +87,7 @@ pub(super) async fn blocking<T: Send + 'static>(
 /// The keys of a range that changed after a timestamp.
 async fn changed_keys(
     snapshot: RegionSnapshot,
+    journal: Option<Arc<Journal>>,
     lower: Vec<u8>,
     upper: Vec<u8>,
     options: ReadOptions,
@@ -82,7 +97,7 @@ async fn changed_keys(
         return Err(Error::InvalidRequest("changed_since scans forward".to_owned()));
     }
     let (since, limit) = (Timestamp(req.changed_since), req.limit as usize);
-    let work = move || changed_since(&snapshot, &lower, &upper, &options, since, limit);
+    let work = move || changed_since(&snapshot, journal.as_deref(), &lower, &upper, &options, since, limit);
     let priority = req.context.as_ref().map(kvrpcpb::Context::priority).unwrap_or_default();
     match blocking(priority, work).await? {
         Ok(keys) => {

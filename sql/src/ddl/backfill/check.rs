@@ -4,13 +4,15 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use futures::StreamExt;
+use futures::future::try_join_all;
 use futures::stream::FuturesUnordered;
-use rutile_client::{Client, LockOptions, ReadView, ScanOptions, TxnMode, TxnOptions};
+use rutile_client::{Client, KeyRange, LockOptions, ReadView, ScanOptions, Snapshot, TxnMode, TxnOptions};
 use rutile_expr::EvalContext;
 
 use super::Unsettled;
 use crate::catalog::model::{IndexInfo, TableInfo};
 use crate::context::StatementContext;
+use crate::statistics::sample;
 use crate::table::array_key::Seen;
 use crate::table::{Handle, index, row};
 use crate::{Error, Result};
@@ -25,22 +27,17 @@ const ATTEMPTS_MAX: usize = 100;
 pub async fn settle(unsettled: Unsettled, table: &TableInfo, ctx: &StatementContext) -> Result<()> {
     let (client, eval) = (&ctx.client, &*ctx.eval);
     let now = client.snapshot(client.timestamp().await?);
+    let threads = std::thread::available_parallelism().map_or(1, usize::from);
     for index in unsettled.indexes.iter().filter(|index| index.unique) {
         let judge = Judge { unsettled: &unsettled, table, index, eval, client };
-        let options = ScanOptions { changed_since: Some(unsettled.snapshot.ts()), ..ScanOptions::default() };
-        let mut changed = now.scan(index::index_range(table, index), options);
-        while let Some(page) = changed.next_page().await? {
-            ctx.check_cancelled()?;
-            let view = ReadView::from(now.clone());
-            let mut settling = FuturesUnordered::new();
-            for pair in page {
-                if settling.len() == PARALLEL {
-                    settling.next().await.transpose()?;
-                }
-                settling.push(judge.settle(&view, pair.key));
-            }
-            while settling.next().await.transpose()?.is_some() {}
+        let all = index::index_range(table, index);
+        // Removed entries may lie before the first one that is there.
+        let mut parts = sample::cut(&now, all.clone(), threads).await?;
+        match parts.first_mut() {
+            Some(first) => first.start = all.start,
+            None => parts.push(all),
         }
+        try_join_all(parts.into_iter().map(|part| judge.settle_range(&now, part, ctx))).await?;
     }
     Ok(())
 }
@@ -61,6 +58,25 @@ struct Verdict {
 }
 
 impl Judge<'_> {
+    async fn settle_range(&self, now: &Snapshot, range: KeyRange, ctx: &StatementContext) -> Result<()> {
+        let options =
+            ScanOptions { changed_since: Some(self.unsettled.snapshot.ts()), ..ScanOptions::default() };
+        let mut changed = now.scan(range, options);
+        while let Some(page) = changed.next_page().await? {
+            ctx.check_cancelled()?;
+            let view = ReadView::from(now.clone());
+            let mut settling = FuturesUnordered::new();
+            for pair in page {
+                if settling.len() == PARALLEL {
+                    settling.next().await.transpose()?;
+                }
+                settling.push(self.settle(&view, pair.key));
+            }
+            while settling.next().await.transpose()?.is_some() {}
+        }
+        Ok(())
+    }
+
     async fn settle(&self, view: &ReadView, key: Bytes) -> Result<()> {
         let verdict = self.judge(view, &key).await?;
         if verdict.stored == verdict.wanted {

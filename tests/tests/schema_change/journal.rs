@@ -1,0 +1,60 @@
+//! How a copy learns what was written to its table: from the stores' journals, or from all versions.
+
+use std::collections::BTreeSet;
+
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+use rutile_client::{Client, KeyRange, LockOptions, ScanOptions, Timestamp, TxnOptions};
+use rutile_tests::cluster::Cluster;
+
+use super::*;
+
+const KEYS: u32 = 3000;
+
+fn key(number: u32) -> Vec<u8> {
+    format!("k{number:05}").into_bytes()
+}
+
+/// Puts, removes and only locks some keys. Answers those that have changed.
+async fn write_some(client: &Client, rng: &mut StdRng) -> Result<BTreeSet<Vec<u8>>> {
+    let count = [0, 3, 1500][rng.random_range(0..3)];
+    let keys: BTreeSet<_> = (0..count).map(|_| key(rng.random_range(0..KEYS))).collect();
+    let (changed, locked): (BTreeSet<_>, BTreeSet<_>) = keys.into_iter().partition(|_| rng.random_bool(0.6));
+    let txn = client.begin(TxnOptions::default()).await?;
+    for key in &changed {
+        match rng.random_bool(0.7) {
+            true => txn.put(key.clone(), "value")?,
+            false => txn.delete(key.clone())?,
+        }
+    }
+    txn.lock_keys(locked.into_iter().map(Into::into).collect(), LockOptions::default()).await?;
+    txn.commit().await?;
+    Ok(changed)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_changes_between_two_moments_are_those_that_were_made() -> Result<()> {
+    let cluster = Cluster::with_stores(1)?;
+    let client = Client::connect(&[format!("127.0.0.1:{}", cluster.pd.port)]).await?;
+    let mut rng = StdRng::seed_from_u64(1);
+    // What has changed up to each moment, from the one before.
+    let mut moments: Vec<(Timestamp, BTreeSet<Vec<u8>>)> = vec![(client.timestamp().await?, BTreeSet::new())];
+    for round in 1..60_usize {
+        let changed = write_some(&client, &mut rng).await?;
+        moments.push((client.timestamp().await?, changed));
+        if round % 20 == 0 {
+            client.split_region(&key(rng.random_range(0..KEYS))).await?;
+        }
+        let from = rng.random_range(round.saturating_sub(4)..round);
+        let to = rng.random_range(from + 1..=round);
+        let made: BTreeSet<_> = moments[from + 1..=to].iter().flat_map(|(_, keys)| keys.clone()).collect();
+        let options = ScanOptions {
+            changed_since: Some(moments[from].0),
+            follows_changes: true,
+            ..ScanOptions::default()
+        };
+        let told = client.snapshot(moments[to].0).scan(KeyRange::prefix(b"k"), options).collect().await?;
+        ensure!(told.iter().map(|pair| pair.key.to_vec()).eq(made), "round {round}: from {from} to {to}");
+    }
+    Ok(())
+}
