@@ -85,3 +85,21 @@ async fn a_column_that_clients_have_written_to_is_not_taken_back() -> Result<()>
     wait_until(&mut conn, "SELECT c FROM s.t", 7).await?;
     db.stop()
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_change_that_waits_obeys_the_timeout() -> Result<()> {
+    let mut db = Playground::start()?;
+    let mut conn = two_tables(&db).await?;
+    conn.query_drop("ALTER TABLE s.t ADD COLUMN v INT DEFAULT 5; SET lock_wait_timeout = 1").await?;
+    let before: Option<(String, String)> = conn.query_first("SHOW CREATE TABLE s.t").await?;
+    let holder = begin(&db, USE).await?;
+    for clauses in ["DROP COLUMN v", "DROP INDEX k", "ADD c INT", "ADD c INT, DROP v", "MODIFY v CHAR(3)"] {
+        let change = conn.query_drop(format!("ALTER TABLE s.t {clauses}"));
+        let told = tokio::time::timeout(PATIENCE, change).await.context(clauses)?;
+        ensure!(matches!(&told, Err(mysql_async::Error::Server(e)) if e.code == 1205), "{clauses}: {told:?}");
+        ensure!(conn.query_first("SHOW CREATE TABLE s.t").await? == before, "{clauses}");
+    }
+    drop(holder);
+    wait_until(&mut conn, "SELECT v FROM s.t", 5).await?;
+    db.stop()
+}

@@ -60,7 +60,7 @@ pub fn back(work: &Work) -> Stage {
 
 /// Whether there is no way back: dropped indexes have lost entries, or clients may have used what was added.
 pub fn is_irrevocable(work: &Work) -> bool {
-    work.stage >= Stage::Leaving || work.stage == Stage::Public && back(work) != Stage::Begun
+    work.stage >= Stage::Public && back(work) != Stage::Begun
 }
 
 /// Whether rows are looked at in this stage.
