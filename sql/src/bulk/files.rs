@@ -13,7 +13,11 @@ use crate::context::StatementContext;
 use crate::{Error, Result};
 
 /// Keys and values of one file, about.
-const FILE_BYTES: usize = 16 << 20;
+pub const FILE_BYTES: usize = 16 << 20;
+/// Less is divided into so many files all the same: nothing is written while the first one is merged, and nothing else beside the last one.
+const FILES_MIN: usize = 12;
+/// Each file costs some syncs.
+const FILE_BYTES_MIN: usize = 2 << 20;
 /// Files that are written at a time.
 const FILES_AHEAD: usize = 2;
 /// What comes in order is sent when it is so much.
@@ -29,12 +33,15 @@ pub enum Taken {
 
 /// Sends what a merge gives to the stores, file by file, as committed at `ts`. Nobody waits for it: it makes way for what clients ask.
 pub async fn take_in(mut merge: Merge, ts: Timestamp, ctx: &StatementContext) -> Result<Taken> {
-    take_in_all(move || merge.next(), ts, Pace::MakesWay, ctx).await
+    let file_bytes =
+        merge.bytes().map_or(FILE_BYTES, |all| (all / FILES_MIN).clamp(FILE_BYTES_MIN, FILE_BYTES));
+    take_in_all(move || merge.next(), file_bytes, ts, Pace::MakesWay, ctx).await
 }
 
 /// Sends pairs, whose keys ascend, as [`take_in`] does.
 pub async fn take_in_all(
     mut next: impl FnMut() -> Result<Option<KvPair>> + Send + 'static,
+    file_bytes: usize,
     ts: Timestamp,
     pace: Pace,
     ctx: &StatementContext,
@@ -42,9 +49,10 @@ pub async fn take_in_all(
     let (files, receiver) = mpsc::channel(1);
     let merging = tokio::spawn(pace.run(move || {
         let (mut last, mut count): (Option<KvPair>, u64) = (None, 0);
+        let mut expected = 0;
         loop {
-            let (mut pairs, mut bytes) = (Vec::new(), 0);
-            while bytes < FILE_BYTES
+            let (mut pairs, mut bytes) = (Vec::with_capacity(expected), 0);
+            while bytes < file_bytes
                 && let Some(pair) = next()?
             {
                 if let Some(last) = pairs.last().or(last.as_ref()).filter(|last| last.key == pair.key) {
@@ -60,6 +68,7 @@ pub async fn take_in_all(
             background::rest();
             last = pairs.last().cloned();
             count += pairs.len() as u64;
+            expected = pairs.len();
             if pairs.is_empty() || files.blocking_send(pairs).is_err() {
                 return Ok((count, None));
             }

@@ -18,7 +18,7 @@ use rutile_expr::{EvalContext, Reservation};
 use rutile_proto::codec;
 use tokio::task::JoinHandle;
 
-use super::files::{Taken, take_in_all};
+use super::files::{FILE_BYTES, Taken, take_in_all};
 use super::sort::{Chunk, ChunkBuilder, Merge, Sorted};
 use super::{MEMORY_BYTES_MAX, Pace, publish, spill, twins};
 use crate::catalog::Catalog;
@@ -239,7 +239,7 @@ impl Load {
                 }
                 Ok(None)
             };
-            if let Taken::Twice(_) = take_in_all(next, ts, Pace::Straight, &self.ctx).await? {
+            if let Taken::Twice(_) = take_in_all(next, FILE_BYTES, ts, Pace::Straight, &self.ctx).await? {
                 return Err(Error::internal("two rows of a load have the same key"));
             }
         }

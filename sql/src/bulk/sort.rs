@@ -19,6 +19,9 @@ use crate::{Error, Result};
 /// Pairs are written and read back in frames of about this size.
 const FRAME_BYTES: usize = 256 << 10;
 
+/// An entry of an index of one number, about.
+const PAIR_BYTES_USUAL: usize = 48;
+
 /// A pair in a chunk's bytes: its key, and right behind it its value.
 struct Slot {
     /// What decides between most keys.
@@ -65,6 +68,15 @@ impl ChunkBuilder {
     /// For keys that have their first `common` bytes in common.
     pub fn new(common: usize) -> Self {
         ChunkBuilder { common, data: Vec::new(), slots: Vec::new() }
+    }
+
+    /// The same, with room for so many pairs.
+    pub fn with_capacity(common: usize, pairs: usize) -> Self {
+        ChunkBuilder {
+            common,
+            data: Vec::with_capacity(pairs * PAIR_BYTES_USUAL),
+            slots: Vec::with_capacity(pairs),
+        }
     }
 
     /// Adds a pair.
@@ -252,6 +264,15 @@ impl Merge {
             }
         }
         Ok(Merge { common, sources, firsts })
+    }
+
+    /// Of all keys and values, if they are in memory.
+    pub fn bytes(&self) -> Option<usize> {
+        let bytes = |sorted: &Sorted| match sorted {
+            Sorted::Here(chunk) => Some(chunk.data.len()),
+            Sorted::OnDisk(_) => None,
+        };
+        self.sources.iter().map(bytes).sum()
     }
 
     /// The next pair.

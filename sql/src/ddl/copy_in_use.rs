@@ -383,7 +383,7 @@ struct Page {
 
 fn convert(mut copy: Copier, page: Vec<KvPair>) -> Result<Page> {
     let before = copy.eval.warnings.count();
-    let mut chunk = ChunkBuilder::new(common_len(&copy.new));
+    let mut chunk = ChunkBuilder::with_capacity(common_len(&copy.new), page.len());
     for pair in &page {
         copy.eval.check_killed()?;
         let (row, handle) = copy.row(&pair.key, &pair.value)?;

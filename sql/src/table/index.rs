@@ -116,18 +116,31 @@ pub fn entry_key(
     handle: &Handle,
 ) -> Result<(Bytes, bool)> {
     let mut key = index_prefix(table, index);
+    let distinct = write_key(&mut key, eval, table, index, row, handle)?;
+    Ok((key.into(), distinct))
+}
+
+/// Appends what follows the index's prefix in a row's key. Answers whether no other row may have it.
+pub fn write_key(
+    key: &mut Vec<u8>,
+    eval: &EvalContext,
+    table: &TableInfo,
+    index: &IndexInfo,
+    row: &[Datum],
+    handle: &Handle,
+) -> Result<bool> {
     let mut has_null = false;
     for part in &index.columns {
         let ty = table.columns[part.offset].key_type();
         let value = to_storage(eval, &row[part.offset], ty);
         has_null |= value.is_null();
-        encode_value(&mut key, &value, ty, part)?;
+        encode_value(key, &value, ty, part)?;
     }
     let distinct = index.unique && !has_null;
     if !distinct {
-        handle.encode(&mut key);
+        handle.encode(key);
     }
-    Ok((key.into(), distinct))
+    Ok(distinct)
 }
 
 /// A row's entry.
@@ -139,11 +152,24 @@ pub fn entry(
     handle: &Handle,
 ) -> Result<Entry> {
     let (key, distinct) = entry_key(eval, table, index, row, handle)?;
-    let mut value = vec![if distinct { HAS_HANDLE } else { 0 }];
-    if distinct {
+    let mut value = Vec::new();
+    write_value(&mut value, table, index, row, distinct.then_some(handle))?;
+    Ok(Entry { key, value: value.into(), distinct })
+}
+
+/// Appends the value of a row's entry. `handle`: where the key does not have it.
+pub fn write_value(
+    value: &mut Vec<u8>,
+    table: &TableInfo,
+    index: &IndexInfo,
+    row: &[Datum],
+    handle: Option<&Handle>,
+) -> Result<()> {
+    value.push(if handle.is_some() { HAS_HANDLE } else { 0 });
+    if let Some(handle) = handle {
         let at = value.len();
         value.extend_from_slice(&[0, 0]);
-        handle.encode(&mut value);
+        handle.encode(value);
         let length =
             u16::try_from(value.len() - at - 2).map_err(|_| Error::internal("a handle is too long"))?;
         value[at..at + 2].copy_from_slice(&length.to_be_bytes());
@@ -151,9 +177,9 @@ pub fn entry(
     let restored = index.columns.iter().filter(|part| is_restored(table, part));
     let columns: Vec<(i64, &Datum)> = restored.map(|p| (p.column.0, &row[p.offset])).collect();
     if !columns.is_empty() {
-        rutile_expr::row::encode(&columns, &mut value);
+        rutile_expr::row::encode(&columns, value);
     }
-    Ok(Entry { key, value: value.into(), distinct })
+    Ok(())
 }
 
 /// Whether the index keeps this column's value in the entry's value, as its key does not give it back.

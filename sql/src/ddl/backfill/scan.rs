@@ -91,14 +91,11 @@ impl Entries {
             return Err(wire::decode_error(error).into());
         }
         let batches = if answer.rows.is_empty() { Vec::new() } else { wire::decode_batches(answer.rows)? };
+        let rows: usize = batches.iter().map(RecordBatch::num_rows).sum();
         let mut chunks: Vec<ChunkBuilder> =
-            self.indexes.iter().map(|_| ChunkBuilder::new(COMMON_LEN)).collect();
-        let mut rows = 0;
-        for batch in &batches {
-            rows += batch.num_rows() as u64;
-            self.add(batch, &mut chunks)?;
-        }
-        Ok((rows, chunks.into_iter().map(ChunkBuilder::sorted).collect()))
+            self.indexes.iter().map(|_| ChunkBuilder::with_capacity(COMMON_LEN, rows)).collect();
+        batches.iter().try_for_each(|batch| self.add(batch, &mut chunks))?;
+        Ok((rows as u64, chunks.into_iter().map(ChunkBuilder::sorted).collect()))
     }
 
     fn add(&self, batch: &RecordBatch, chunks: &mut [ChunkBuilder]) -> Result<()> {
@@ -112,6 +109,9 @@ impl Entries {
         let (keys, handle_type) = (handles.as_binary_opt::<i32>(), self.handle_type());
         let numbers = keys.is_none().then(|| Reader::new(&**handles, &handle_type));
         let mut row = vec![Datum::Null; self.table.columns.len()];
+        let mut entry_keys: Vec<_> =
+            self.indexes.iter().map(|index| index::index_prefix(&self.table, index)).collect();
+        let mut value = Vec::new();
         for i in 0..batch.num_rows() {
             for (offset, column) in &columns {
                 row[*offset] = column.get(i);
@@ -122,10 +122,13 @@ impl Entries {
                 (None, None) => None,
             };
             let handle = handle.ok_or_else(|| Error::internal("a row without its handle"))?;
-            for (index, chunk) in self.indexes.iter().zip(&mut *chunks) {
+            for ((index, key), chunk) in self.indexes.iter().zip(&mut entry_keys).zip(&mut *chunks) {
                 for seen in Seen::of(&self.table, index, &row).rows() {
-                    let entry = index::entry(&self.eval, &self.table, index, seen, &handle)?;
-                    chunk.push(&entry.key, &entry.value)?;
+                    key.truncate(COMMON_LEN);
+                    value.clear();
+                    let distinct = index::write_key(key, &self.eval, &self.table, index, seen, &handle)?;
+                    index::write_value(&mut value, &self.table, index, seen, distinct.then_some(&handle))?;
+                    chunk.push(key, &value)?;
                 }
             }
         }
