@@ -16,7 +16,7 @@ const NICENESS: i32 = 10;
 /// Deeply nested expressions are evaluated recursively.
 const STACK_BYTES: usize = 8 << 20;
 /// Rests are so many times as long as the waits for a processor.
-const REST: u32 = 8;
+const REST: u32 = 16;
 const REST_MAX: Duration = Duration::from_secs(1);
 
 /// How often it is looked at whether others are busy.

@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 
 use ahash::AHashMap;
 use bytes::Bytes;
+use rutile_expr::background;
 use rutile_proto::metapb;
 use tokio::sync::mpsc::UnboundedReceiver;
 
@@ -18,6 +19,9 @@ use crate::raftstore::context::StoreContext;
 use crate::raftstore::registry::data_range;
 use crate::raftstore::{RegionSnapshot, split};
 
+/// To read more takes so long that it has to give way to clients.
+const SHORT_READ_BYTES: u64 = 16 << 20;
+
 /// Looks at regions as the apply threads name them.
 pub(super) async fn run(ctx: Arc<StoreContext>, pd: Arc<dyn PdClient>, mut checks: UnboundedReceiver<u64>) {
     // Region → its size when it was last read.
@@ -25,17 +29,24 @@ pub(super) async fn run(ctx: Arc<StoreContext>, pd: Arc<dyn PdClient>, mut check
     while let Some(region_id) = checks.recv().await {
         let worker_ctx = Arc::clone(&ctx);
         let last = measured.get(&region_id).copied().unwrap_or(0);
-        let check = tokio::task::spawn_blocking(move || check(&worker_ctx, region_id, last));
-        let Ok(Ok(Some(found))) = check.await else { continue };
-        measured.insert(region_id, found.size_bytes);
+        let look = tokio::task::spawn_blocking(move || too_large(&worker_ctx, region_id, last));
+        let Ok(Some(snapshot)) = look.await else { continue };
+        let (max, split_size) = (ctx.config.region_size_max.bytes(), ctx.config.region_split_size.bytes());
+        let read = move || measure(&snapshot, snapshot.region(), split_size);
+        let read = match max > SHORT_READ_BYTES {
+            true => background::run(read).await.ok(),
+            false => tokio::task::spawn_blocking(read).await.ok(),
+        };
+        let Some(Ok((size_bytes, keys))) = read else { continue };
+        measured.insert(region_id, size_bytes);
         metrics::SPLIT_SCANS.inc();
         let Some(handle) = ctx.registry.get(region_id) else { continue };
-        handle.approximate_size.store(found.size_bytes, Ordering::Relaxed);
-        if found.keys.is_empty() {
+        handle.approximate_size.store(size_bytes, Ordering::Relaxed);
+        if size_bytes <= max || keys.is_empty() {
             continue;
         }
         let published = handle.published();
-        match split::split(&ctx, &*pd, &published, found.keys).await {
+        match split::split(&ctx, &*pd, &published, keys).await {
             Ok(_) => {
                 measured.remove(&region_id);
             }
@@ -52,14 +63,9 @@ pub(super) fn middle(ctx: &StoreContext, region: &Arc<metapb::Region>) -> Result
     Ok(keys.into_iter().next())
 }
 
-struct Found {
-    size_bytes: u64,
-    keys: Vec<Bytes>,
-}
-
-/// Reads the region when it may be too large.
-fn check(ctx: &StoreContext, region_id: u64, last_measured: u64) -> Result<Option<Found>> {
-    let Some(handle) = ctx.registry.get(region_id) else { return Ok(None) };
+/// A snapshot of the region if it may be too large.
+fn too_large(ctx: &StoreContext, region_id: u64, last_measured: u64) -> Option<RegionSnapshot> {
+    let handle = ctx.registry.get(region_id)?;
     let written = handle.unchecked_bytes.swap(0, Ordering::Relaxed);
     handle.checking.store(false, Ordering::Release);
     let published = handle.published();
@@ -70,15 +76,9 @@ fn check(ctx: &StoreContext, region_id: u64, last_measured: u64) -> Result<Optio
     let max = ctx.config.region_size_max.bytes();
     // A region just below the maximum is not read again before it could have grown by an eighth.
     if !published.is_leader || bound <= max || bound < last_measured + max / 8 {
-        return Ok(None);
+        return None;
     }
-    let snapshot =
-        RegionSnapshot::new(Arc::new(ctx.engine.snapshot()), Arc::clone(&published.region), published.term);
-    let (size_bytes, mut keys) = measure(&snapshot, &published.region, ctx.config.region_split_size.bytes())?;
-    if size_bytes <= max {
-        keys.clear();
-    }
-    Ok(Some(Found { size_bytes, keys }))
+    Some(RegionSnapshot::new(Arc::new(ctx.engine.snapshot()), Arc::clone(&published.region), published.term))
 }
 
 /// The size of a region, and the keys that cut it into pieces of `split_size` bytes.
