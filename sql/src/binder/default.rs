@@ -23,6 +23,7 @@ pub fn bind_defaults(db: &str, table: &TableInfo, ctx: BindContext<'_>) -> Resul
 /// The table's enforced CHECK constraints and generated columns.
 pub fn bind_rules(table: &TableInfo, ctx: BindContext<'_>) -> Result<RowRules> {
     let mut binder = Binder::new(ctx, 0);
+    binder.own_columns = &table.columns;
     let row = row_of(written_columns(&table.columns))?;
     let mut rules = RowRules { router: super::bind_router(table, ctx)?, ..RowRules::default() };
     for check in table.checks.iter().filter(|check| check.enforced) {
@@ -38,7 +39,9 @@ pub fn bind_rules(table: &TableInfo, ctx: BindContext<'_>) -> Result<RowRules> {
 
 /// An expression over these columns by offset.
 pub fn bind_over_columns(text: &str, columns: &[ColumnInfo], ctx: BindContext<'_>) -> Result<Expr> {
-    Binder::new(ctx, 0).bind_text(text, &row_of(written_columns(columns))?)
+    let mut binder = Binder::new(ctx, 0);
+    binder.own_columns = columns;
+    binder.bind_text(text, &row_of(written_columns(columns))?)
 }
 
 /// All columns of a row by offset, also those that nobody can name any more, or not yet: they are written. Each name stands for one.

@@ -42,7 +42,7 @@ use std::sync::Arc;
 use rutile_expr::Expr;
 use rutile_expr::types::{Collation, FieldType};
 
-use crate::catalog::model::{TableId, TableInfo};
+use crate::catalog::model::{ColumnInfo, TableId, TableInfo};
 use crate::context::StatementContext;
 use crate::error::{Error, Result};
 use crate::optimizer;
@@ -258,6 +258,8 @@ pub(crate) struct Binder<'a> {
     assigned: HashMap<String, FieldType>,
     /// Variables that LOAD DATA reads fields into, by name in lower case.
     fields: HashMap<String, OutputColumn>,
+    /// Where the expressions are a table's own: its columns by offset. No schema may have that table yet.
+    own_columns: &'a [ColumnInfo],
     /// What the tables of the FROM clause being bound are read for.
     purpose: Purpose,
     /// One of these the account must be allowed on tables whose rows may be changed.
@@ -312,6 +314,7 @@ impl<'a> Binder<'a> {
             assigning: false,
             assigned: HashMap::new(),
             fields: HashMap::new(),
+            own_columns: &[],
             purpose: Purpose::Read,
             asked: &[],
             changes_rows: false,

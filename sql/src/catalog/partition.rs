@@ -152,7 +152,7 @@ impl Partitioning {
         if let Some(at) = self.partitions.iter().position(same) {
             return Some(at * each..(at + 1) * each);
         }
-        let at = self.physical().position(same).filter(|_| each > 1)?;
+        let at = self.physical().position(same)?;
         Some(at..at + 1)
     }
 

@@ -20,7 +20,7 @@ use crate::{Error, Result};
 
 use super::algorithm::Way;
 use super::alter_indexes::{
-    drop_foreign_key, drop_one, drop_superseded, edit_index, push_index, rename_index,
+    check_index_names, drop_foreign_key, drop_one, drop_superseded, edit_index, push_index, rename_index,
 };
 use super::exclusive::when_free_unless;
 use super::foreign_key::{self, Definition, Place};
@@ -223,6 +223,7 @@ pub fn alter_table(
     }
     alter_columns::place(&mut altered)?;
     alter_columns::check_names(&altered.table)?;
+    check_index_names(&altered.table)?;
     add_key_exprs(&mut altered, ctx)?;
     references::check_kept(&mut altered)?;
     for def in std::mem::take(&mut altered.added_indexes) {
@@ -290,9 +291,6 @@ fn apply(altered: &mut Altered, action: &AlterAction, ctx: &StatementContext) ->
         A::AddConstraint(TableConstraint::Index(def)) => {
             key_expr::check_kind(def)?;
             if def.kind == IndexKind::Primary {
-                if altered.table.primary().is_some() {
-                    return Err(Error::MultiplePrimaryKey);
-                }
                 altered.store_anew(Way::Inplace);
             }
             altered.added_indexes.push(def.clone());

@@ -72,8 +72,11 @@ fn defined_anew(altered: &mut Altered, name: &str) -> Result<usize> {
     Ok(offset)
 }
 
-/// No two columns may have one name in the end.
+/// In the end there must be a column, and no two may have one name.
 pub fn check_names(table: &TableInfo) -> Result<()> {
+    if table.columns.iter().all(|column| column.hidden) {
+        return Err(Error::CantRemoveAllFields);
+    }
     let mut names = HashSet::new();
     let shown = table.columns.iter().filter(|column| !column.hidden);
     match shown.into_iter().find(|column| !names.insert(column.name.to_lowercase())) {
@@ -94,9 +97,6 @@ fn key_attributes(altered: &mut Altered, built: &BuiltColumn) -> Result<()> {
         options: IndexOptions::default(),
     };
     if built.primary {
-        if altered.table.primary().is_some() {
-            return Err(Error::MultiplePrimaryKey);
-        }
         altered.store_anew(Way::Inplace);
         altered.added_indexes.push(def(IndexKind::Primary));
     }
@@ -231,9 +231,6 @@ fn drop(altered: &mut Altered, name: &str) -> Result<()> {
     let offset = claim(altered, name)?;
     let table = &mut altered.table;
     super::check::drop_with_column(table, name)?;
-    if table.columns.iter().filter(|column| !column.hidden).count() == 1 {
-        return Err(Error::CantRemoveAllFields);
-    }
     let id = table.columns[offset].id;
     let mut way = None;
     let mut kept = Vec::with_capacity(table.indexes.len());

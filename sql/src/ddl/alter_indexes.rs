@@ -1,18 +1,23 @@
-//! ALTER TABLE's actions on indexes and foreign keys.
+//! ALTER TABLE's actions on indexes and foreign keys. They name indexes as they were before the statement: two can change their names at once.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use crate::catalog::model::{ColumnId, HandleKind, IndexColumnInfo, IndexId, IndexInfo, TableInfo};
-use crate::parser::ast::IndexDef;
+use crate::parser::ast::{IndexDef, IndexKind};
 use crate::{Error, Result};
 
 use super::alter::Altered;
 use super::index;
 
+/// Where the index stands now that had this name before, unless the statement has dropped it or given it another one.
+fn place_of(altered: &Altered, name: &str) -> Option<usize> {
+    let old = altered.old.index(name)?;
+    altered.table.indexes.iter().position(|index| index.id == old.id && index.name == old.name)
+}
+
 pub fn drop_one(altered: &mut Altered, name: &str) -> Result<()> {
-    // An index added by the same statement may be dropped again only in a later one.
-    let position = altered.table.indexes.iter().position(|index| index.name.eq_ignore_ascii_case(name));
-    let Some(position) = position else {
+    let Some(position) = place_of(altered, name) else {
         return match went_with_its_columns(altered, name) {
             true => Ok(()),
             false => Err(Error::CantDropFieldOrKey { name: name.into() }),
@@ -42,27 +47,27 @@ pub fn drop_foreign_key(altered: &mut Altered, name: &str) -> bool {
 }
 
 pub fn edit_index(altered: &mut Altered, name: &str, edit: impl FnOnce(&mut IndexInfo)) -> Result<()> {
-    let table = altered.table.name.clone();
-    match altered.table.indexes.iter_mut().find(|index| index.name.eq_ignore_ascii_case(name)) {
-        Some(index) => {
-            edit(Arc::make_mut(index));
-            Ok(())
-        }
-        None => Err(Error::KeyDoesNotExist { key: name.into(), table }),
-    }
+    let missing = || Error::KeyDoesNotExist { key: name.into(), table: altered.table.name.clone() };
+    let position = place_of(altered, name).ok_or_else(missing)?;
+    edit(Arc::make_mut(&mut altered.table.indexes[position]));
+    Ok(())
 }
 
 pub fn rename_index(altered: &mut Altered, old: &str, new: &str) -> Result<()> {
-    if altered.table.index(old).is_none() {
-        return Err(Error::KeyDoesNotExist { key: old.into(), table: altered.table.name.clone() });
+    edit_index(altered, old, |info| info.name = new.into())?;
+    match [old, new].iter().any(|name| name.eq_ignore_ascii_case(index::PRIMARY)) {
+        true => Err(Error::WrongNameForIndex { key: index::PRIMARY.into() }),
+        false => Ok(()),
     }
-    if !old.eq_ignore_ascii_case(new) && altered.table.index(new).is_some() {
-        return Err(Error::DupKeyName { key: new.into() });
+}
+
+/// No two indexes may have one name in the end.
+pub fn check_index_names(table: &TableInfo) -> Result<()> {
+    let mut names = HashSet::new();
+    match table.indexes.iter().find(|index| !names.insert(index.name.to_lowercase())) {
+        Some(index) => Err(Error::DupKeyName { key: index.name.clone() }),
+        None => Ok(()),
     }
-    if [old, new].iter().any(|name| name.eq_ignore_ascii_case(index::PRIMARY)) {
-        return Err(Error::WrongNameForIndex { key: index::PRIMARY.into() });
-    }
-    edit_index(altered, old, |info| info.name = new.into())
 }
 
 /// An index that only a foreign key asked for goes where one that was asked for serves as well.
@@ -80,6 +85,9 @@ pub fn drop_superseded(table: &mut TableInfo) {
 pub fn push_index(table: &mut TableInfo, def: &IndexDef) -> Result<IndexId> {
     if table.indexes.len() >= index::KEYS_MAX {
         return Err(Error::TooManyKeys { max: index::KEYS_MAX });
+    }
+    if def.kind == IndexKind::Primary && table.primary().is_some() {
+        return Err(Error::MultiplePrimaryKey);
     }
     let id = table.next_index_id;
     let taken = |name: &str| table.indexes.iter().any(|index| index.name.eq_ignore_ascii_case(name));

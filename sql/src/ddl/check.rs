@@ -3,7 +3,7 @@
 use rutile_expr::EvalContext;
 
 use crate::catalog::model::{CheckInfo, TableInfo};
-use crate::parser::{self, ast};
+use crate::parser::{IDENT_LENGTH_MAX, ast};
 use crate::{Error, Result};
 
 use super::expression;
@@ -21,7 +21,7 @@ pub fn add(
     enforced: bool,
     ctx: &EvalContext,
 ) -> Result<()> {
-    let name = name.cloned().unwrap_or_else(|| generated_name(table));
+    let name = name.cloned().map_or_else(|| generated_name(table), Ok)?;
     if position(table, &name).is_some() {
         return Err(refused(3822, format!("Duplicate check constraint name '{name}'.")));
     }
@@ -60,11 +60,21 @@ fn disallowed(expr: &ast::Expr) -> Option<String> {
 }
 
 /// `t_chk_2`
-fn generated_name(table: &TableInfo) -> String {
+fn generated_name(table: &TableInfo) -> Result<String> {
     let prefix = format!("{}_chk_", table.name.to_lowercase());
     let number = |check: &CheckInfo| check.name.to_lowercase().strip_prefix(&prefix)?.parse::<u64>().ok();
     let last = table.checks.iter().filter_map(number).max().unwrap_or(0);
-    format!("{}_chk_{}", table.name, last + 1)
+    let name = format!("{}_chk_{}", table.name, last + 1);
+    if name.chars().count() > IDENT_LENGTH_MAX { Err(Error::TooLongIdent { name }) } else { Ok(name) }
+}
+
+/// The constraints of a table that is made like another one are named after it.
+pub fn name_anew(table: &mut TableInfo) -> Result<()> {
+    for check in std::mem::take(&mut table.checks) {
+        table.checks.push(CheckInfo { name: generated_name(table)?, ..check });
+    }
+    table.checks.sort_by_key(|check| check.name.to_lowercase());
+    Ok(())
 }
 
 /// Where the constraint of this name stands.
@@ -81,9 +91,8 @@ pub fn missing(name: &str) -> Error {
 pub fn drop_with_column(table: &mut TableInfo, column: &str) -> Result<()> {
     let mut kept = Vec::with_capacity(table.checks.len());
     for check in std::mem::take(&mut table.checks) {
-        let names = parser::parse_expr(&check.expr)?;
-        let names = names.column_names();
-        if names.is_empty() || !names.iter().all(|name| name.name.eq_ignore_ascii_case(column)) {
+        let names = expression::references(&check.expr)?;
+        if names.is_empty() || !names.iter().all(|name| name.eq_ignore_ascii_case(column)) {
             kept.push(check);
         }
     }

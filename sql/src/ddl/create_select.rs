@@ -149,7 +149,11 @@ fn column_of(column: &OutputColumn, ctx: &StatementContext) -> ColumnInfo {
     };
     info.ty.not_null = column.ty.not_null;
     info.default = match named {
-        Some(source) if !source.auto_increment && source.ty.not_null == column.ty.not_null => {
+        Some(source)
+            if !source.auto_increment
+                && source.generated.is_none()
+                && source.ty.not_null == column.ty.not_null =>
+        {
             source.default.clone()
         }
         // As MySQL has it: the column is not to be left out, though it may be NULL.

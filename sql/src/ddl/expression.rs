@@ -3,7 +3,7 @@
 use rutile_expr::EvalContext;
 
 use crate::parser::ast::{self, Expr as E};
-use crate::{Error, Result};
+use crate::{Error, Result, parser};
 
 /// What an expression is part of, with its name.
 #[derive(Clone, Copy)]
@@ -65,6 +65,24 @@ const OF_THE_MOMENT: [&str; 20] = [
 pub fn changing_function(expr: &ast::Expr) -> Option<String> {
     let is_one = |name: &str| OF_THE_STATEMENT.contains(&name) || OF_THE_MOMENT.contains(&name);
     functions(expr).into_iter().find(|name| is_one(name))
+}
+
+/// The columns that a stored expression depends on, by their values or by their defaults.
+pub fn references(text: &str) -> Result<Vec<String>> {
+    let expr = parser::parse_expr(text)?;
+    Ok(expr.column_names().into_iter().map(|name| name.name.clone()).chain(defaults_of(&expr)).collect())
+}
+
+/// The columns of `DEFAULT(column)`.
+pub fn defaults_of(expr: &ast::Expr) -> Vec<String> {
+    let mut names = Vec::new();
+    expr.any(&mut |part| {
+        if let E::Default(Some(column)) = part {
+            names.push(column.name.clone());
+        }
+        false
+    });
+    names
 }
 
 /// Whether an expression holds a query.

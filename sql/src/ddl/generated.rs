@@ -4,7 +4,7 @@ use rutile_expr::EvalContext;
 
 use super::expression::{self, Owner};
 use crate::catalog::model::{ColumnInfo, GeneratedColumn, TableInfo};
-use crate::parser::{self, ast};
+use crate::parser::ast;
 use crate::{Error, Result};
 
 /// Reads the expression in a column's definition, if there is one.
@@ -34,9 +34,7 @@ pub fn of_column(def: &ast::ColumnDef, ctx: &EvalContext) -> Result<Option<Gener
 
 /// The names that a column's expression refers to.
 pub fn references(column: &ColumnInfo) -> Result<Vec<String>> {
-    let Some(generated) = &column.generated else { return Ok(Vec::new()) };
-    let expr = parser::parse_expr(&generated.expr)?;
-    Ok(expr.column_names().into_iter().map(|name| name.name.clone()).collect())
+    column.generated.as_ref().map_or(Ok(Vec::new()), |generated| expression::references(&generated.expr))
 }
 
 /// Checks what the generated columns of a table refer to: columns that are there and are computed before.

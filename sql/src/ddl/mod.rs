@@ -175,6 +175,7 @@ fn table_like(
     table.foreign_keys.clear();
     table.locks.clear();
     table.name = create.name.name.clone();
+    check::name_anew(&mut table)?;
     table.auto_increment = 0;
     table.create_time_ms = crate::catalog::infoschema::now_ms();
     Ok(table)

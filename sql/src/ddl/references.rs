@@ -2,12 +2,27 @@
 
 use super::algorithm::Way;
 use super::alter::Altered;
-use super::{default_expr, generated};
+use super::{default_expr, expression, generated};
 use crate::catalog::model::{ColumnId, TableInfo};
 use crate::{Error, Result, parser};
 
 fn id(table: &TableInfo, name: &str) -> Option<ColumnId> {
     table.column_offset(name).map(|offset| table.columns[offset].id)
+}
+
+/// Whether rows are computed or judged by `DEFAULT(column)`, and that is another one now.
+fn reads_changed_default(old: &TableInfo, new: &TableInfo) -> Result<bool> {
+    let computed = new.columns.iter().filter_map(|column| Some(&column.generated.as_ref()?.expr));
+    let checked = new.checks.iter().filter(|check| check.enforced).map(|check| &check.expr);
+    let default =
+        |table: &TableInfo, name: &str| table.column(name).map(|(_, column)| column.default.clone());
+    for text in computed.chain(checked) {
+        let names = expression::defaults_of(&parser::parse_expr(text)?);
+        if names.iter().any(|name| default(old, name) != default(new, name)) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Columns that expressions name stay the same under their names, unless the statement says the expression anew.
@@ -18,9 +33,7 @@ pub fn check_kept(altered: &mut Altered) -> Result<()> {
         if !new.checks.contains(check) {
             continue;
         }
-        let expr = parser::parse_expr(&check.expr)?;
-        let names = expr.column_names().into_iter().map(|name| name.name.clone()).collect();
-        if let Some(name) = moved(names) {
+        if let Some(name) = moved(expression::references(&check.expr)?) {
             let message = format!(
                 "Check constraint '{}' uses column '{name}', hence column cannot be dropped or renamed.",
                 check.name
@@ -28,7 +41,7 @@ pub fn check_kept(altered: &mut Altered) -> Result<()> {
             return Err(Error::Mysql { code: 3959, state: "HY000", message });
         }
     }
-    let mut recomputed = false;
+    let mut recomputed = reads_changed_default(&old, new)?;
     for before in &old.columns {
         let Some(column) = new.columns.iter().find(|column| column.id == before.id) else { continue };
         let is_anew = altered.defined_anew.contains(&column.id);

@@ -20,7 +20,7 @@ pub(super) const JOINS_MAX: usize = 500;
 /// Characters of the statement shown after `near`.
 const NEAR_LENGTH_MAX: usize = 80;
 /// The longest identifier in characters.
-const IDENT_LENGTH_MAX: usize = 64;
+pub const IDENT_LENGTH_MAX: usize = 64;
 
 /// A parser over one statement's text.
 pub(super) struct Parser<'a> {

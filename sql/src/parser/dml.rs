@@ -43,9 +43,10 @@ impl Parser<'_> {
             on_duplicate: Vec::new(),
         };
         if self.is(Tok::LParen) && !self.at_paren_query() && self.peek().kind != Tok::LParen {
-            insert.has_columns = true;
             self.bump();
+            // An empty list is as none.
             if !self.is(Tok::RParen) {
+                insert.has_columns = true;
                 insert.columns = self.comma_list(|p| Ok(p.column_name()?.name))?;
             }
             self.expect(Tok::RParen)?;

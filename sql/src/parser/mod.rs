@@ -44,6 +44,7 @@ use rutile_expr::context::Warning;
 
 use crate::error::{Error, Result};
 use ast::{Expr, Statement};
+pub use cursor::IDENT_LENGTH_MAX;
 use cursor::Parser;
 pub use digest::{Digest, digest};
 use lexer::Tok;

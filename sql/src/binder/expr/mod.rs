@@ -425,6 +425,9 @@ impl Binder<'_> {
     fn bind_default_of(&mut self, name: &ast::ColumnName, names: &mut ExprScope<'_>) -> Result<Expr> {
         self.note_column(name, names);
         let column = names.chain.resolve(name, names.clause)?;
+        if let Some(info) = self.own_columns.get(column.id) {
+            return self.default_constant(info);
+        }
         let name = ast::ObjectName { schema: Some(column.db.clone()), name: column.org_table.clone() };
         let (_, table) = self.resolve_table(&name, &[])?;
         match table.column(&column.org_name) {

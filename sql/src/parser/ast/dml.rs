@@ -12,7 +12,7 @@ pub struct Insert {
     pub partitions: Vec<Ident>,
     /// Empty: all columns in order. The `SET a = 1` form is turned into one row of values.
     pub columns: Vec<Ident>,
-    /// Whether a column list was written (`INSERT INTO t () VALUES ()` has an empty one).
+    /// Whether columns were named.
     pub has_columns: bool,
     pub source: InsertSource,
     /// `AS row [(columns)]` before ON DUPLICATE KEY UPDATE.
