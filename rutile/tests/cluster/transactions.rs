@@ -382,6 +382,27 @@ async fn transactions_survive_splits() {
     playground.shutdown().await;
 }
 
+/// Each has a key that the other one wants, and the stores hear of one wait only.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_commit_gives_way_to_an_older_transaction_that_waits_for_it() {
+    let playground = playground(|_| ()).await;
+    let client = clients(&playground).await[0].1.clone();
+    let keys = vec![key("circle", 1), key("circle", 2)];
+    client.split_region(&keys[1]).await.unwrap();
+    let older = client.begin(pessimistic()).await.unwrap();
+    older.lock_keys(vec![keys[1].clone()], LockOptions::default()).await.unwrap();
+    let younger = tokio::spawn({
+        let (client, keys) = (client.clone(), keys.clone());
+        async move { write(&client, optimistic(), &keys, "younger").await }
+    });
+    tokio::time::sleep(std::time::Duration::from_millis(300)).await;
+    older.lock_keys(vec![keys[0].clone()], LockOptions::default()).await.unwrap();
+    let refused = younger.await.unwrap();
+    assert!(matches!(refused, Err(Error::WriteConflict { .. })), "{refused:?}");
+    older.commit().await.unwrap();
+    playground.shutdown().await;
+}
+
 const ACCOUNTS: usize = 24;
 const DEPOSIT: i64 = 100;
 const TELLERS: usize = 8;

@@ -17,8 +17,8 @@ use bytes::Bytes;
 use rutile_proto::codec;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::{
-    BatchRollbackRequest, CommitRequest, Context, DiskFullOpt, KeyError, Mutation, Op, PrewriteRequest,
-    PrewriteResponse, WriteConflict, write_conflict,
+    BatchRollbackRequest, CommitRequest, Context, DiskFullOpt, KeyError, LockInfo, Mutation, Op,
+    PrewriteRequest, PrewriteResponse, WriteConflict, write_conflict,
 };
 
 use crate::backoff::{Backoff, BackoffKind};
@@ -42,6 +42,9 @@ const ONE_PHASE_BYTES_MAX: usize = 2 << 20;
 const PARALLEL_BATCHES: usize = 8;
 const TTL_MS_MIN: u64 = 3_000;
 const TTL_MS_MAX: u64 = 20_000;
+/// How long an optimistic commit that has locked some keys waits for a pessimistic transaction, which may be waiting for those.
+/// Readers of those keys wait longer.
+const HOLDING_WAIT_MAX: std::time::Duration = std::time::Duration::from_millis(Backoff::READ_MS / 2);
 /// Below this size the shortest time to live is enough.
 const SMALL_TXN_BYTES: usize = 16 << 10;
 
@@ -290,7 +293,8 @@ impl Committer {
         }
         let mut is_retry = false;
         let mut waits = Backoff::new(self.lock_wait_ms);
-        let deadline = Instant::now() + std::time::Duration::from_millis(self.lock_wait_ms);
+        let begun = Instant::now();
+        let deadline = begun + std::time::Duration::from_millis(self.lock_wait_ms);
         loop {
             let retry = is_retry || backoff.maybe_executed();
             let adjust = |context: &mut Context| {
@@ -307,7 +311,7 @@ impl Committer {
                 return Ok(Some(self.prewritten(&answer, items, one_pc)));
             }
             waits.end_at(deadline);
-            Box::pin(self.on_prewrite_errors(answer.errors, backoff, &mut waits)).await?;
+            Box::pin(self.on_prewrite_errors(answer.errors, begun, backoff, &mut waits)).await?;
             request.lock_ttl = self.lock_ttl_ms();
             is_retry = true;
         }
@@ -368,6 +372,7 @@ impl Committer {
     async fn on_prewrite_errors(
         &self,
         errors: Vec<KeyError>,
+        begun: Instant,
         backoff: &mut Backoff,
         waits: &mut Backoff,
     ) -> Result<()> {
@@ -380,13 +385,15 @@ impl Committer {
         }
         let Some(first) = locks.first().cloned() else { return Ok(()) };
         // Two that have each locked a part would wait for one another, and no detector hears of it. The older one gives way: it
-        // would conflict with the other's commit anyway.
+        // would conflict with the other's commit anyway. A pessimistic one never gives way, so it is not waited for long.
         let may_hold_locks = self.for_update_ts.is_zero() && self.spread.load(Ordering::Relaxed);
-        let younger =
-            locks.iter().find(|lock| may_hold_locks && lock.lock_version > self.start_ts.0).cloned();
+        let is_long = begun.elapsed() > HOLDING_WAIT_MAX;
+        let goes_first =
+            |lock: &&LockInfo| lock.lock_version > self.start_ts.0 || is_long && lock.lock_for_update_ts > 0;
+        let winner = locks.iter().find(goes_first).filter(|_| may_hold_locks).cloned();
         let resolution = Box::pin(self.core.resolver.resolve(locks, Timestamp::ZERO, backoff)).await?;
         if resolution.wait {
-            if let Some(lock) = younger {
+            if let Some(lock) = winner {
                 return Err(conflict(&WriteConflict {
                     start_ts: self.start_ts.0,
                     conflict_ts: lock.lock_version,
