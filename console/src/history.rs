@@ -3,11 +3,11 @@
 
 use std::collections::BTreeMap;
 
+use rutile_catalog::meta;
 use rutile_client::Client;
+use rutile_error::Result;
+use rutile_monitor::statements::BUCKET_ENDS;
 use rutile_net::now_ms;
-use rutile_sql::Result;
-use rutile_sql::catalog::meta;
-use rutile_sql::monitor::statements::BUCKET_ENDS;
 use serde::{Deserialize, Serialize};
 
 use crate::heat::{self, Spot};

@@ -1,7 +1,7 @@
 //! What keys mean.
 
+use rutile_catalog::model::{HandleKind, InfoSchema, TableId};
 use rutile_proto::codec;
-use rutile_sql::catalog::model::{HandleKind, InfoSchema, TableId};
 
 /// What a key belongs to, in about the order of keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

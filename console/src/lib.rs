@@ -19,8 +19,8 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use rutile_net::Door;
+use rutile_sql::instance::Instance;
 use rutile_sql::server::status;
-use rutile_sql::session::instance::Instance;
 use tokio::net::TcpListener;
 
 /// What pages and recorder share.

@@ -7,11 +7,11 @@ use std::time::Instant;
 
 use axum::http::{HeaderMap, header};
 use ring::hmac;
+use rutile_catalog::meta;
+use rutile_catalog::privilege::{Access, Account, AuthPlugin, Tls, password};
+use rutile_error::{Error, Result};
+use rutile_monitor::audit::Event;
 use rutile_net::{Caller, now_ms, tls};
-use rutile_sql::catalog::meta;
-use rutile_sql::monitor::audit::Event;
-use rutile_sql::privilege::{Access, Account, AuthPlugin, Tls, password};
-use rutile_sql::{Error, Result};
 use tokio::sync::Semaphore;
 
 use crate::Console;

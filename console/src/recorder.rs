@@ -5,13 +5,13 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
 
+use rutile_catalog::meta;
 use rutile_client::{Client, Feature};
+use rutile_error::Result;
+use rutile_error::panic::contained;
+use rutile_monitor::statements::{PlanSample, Summary, Totals};
 use rutile_net::now_ms;
 use rutile_proto::ids::StoreId;
-use rutile_sql::Result;
-use rutile_sql::catalog::meta;
-use rutile_sql::contained::contained;
-use rutile_sql::monitor::statements::{PlanSample, Summary, Totals};
 use serde::{Deserialize, Serialize};
 
 use crate::Console;

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use rutile_catalog::meta;
 use rutile_client::{Client, Timestamp};
+use rutile_error::Result;
 use rutile_net::{Vitals, now_ms};
-use rutile_sql::Result;
-use rutile_sql::catalog::meta;
-use rutile_sql::session::instance::Instance;
+use rutile_sql::instance::Instance;
 use serde::{Deserialize, Serialize};
 
 use crate::Console;

@@ -16,26 +16,15 @@
 //! All state lives in the key-value cluster, reached through `rutile_client`; any number of these servers run side by side.
 
 pub mod backup;
-pub mod binder;
-pub mod bulk;
-pub mod catalog;
 pub mod config;
-pub mod contained;
-pub mod context;
 pub mod ddl;
-pub mod error;
-pub mod executor;
-pub mod monitor;
-pub mod optimizer;
-pub mod parser;
-pub mod plan;
-pub mod privilege;
+pub mod instance;
+pub mod plan_cache;
+#[cfg(test)]
+pub(crate) mod plan_tests;
 pub mod server;
 pub mod session;
 pub mod show;
-pub mod stack;
-pub mod statistics;
-pub mod table;
-
-pub use context::{Output, Rows, StatementContext};
-pub use error::{Error, Result};
+#[cfg(test)]
+mod test_context;
+pub mod variables;

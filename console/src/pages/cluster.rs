@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use maud::{Markup, html};
+use rutile_catalog::model::InfoSchema;
+use rutile_error::{Error, Result};
 use rutile_proto::codec;
-use rutile_sql::catalog::model::InfoSchema;
-use rutile_sql::{Error, Result};
 
 use super::{Choices, Visit, table};
 use crate::servers::Entry;

@@ -2,7 +2,7 @@
 
 use maud::{Markup, html};
 use rutile_client::Feature;
-use rutile_sql::Result;
+use rutile_error::Result;
 
 use super::Visit;
 use crate::heat::{self, Spot};

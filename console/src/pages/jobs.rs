@@ -1,11 +1,11 @@
 //! Schema changes, imports, backups and restores.
 
 use maud::{Markup, html};
-use rutile_sql::Result;
+use rutile_catalog::meta;
+use rutile_catalog::meta::task::Task;
+use rutile_catalog::model::job::JobState;
+use rutile_error::Result;
 use rutile_sql::backup::log::Log;
-use rutile_sql::catalog::job::JobState;
-use rutile_sql::catalog::meta;
-use rutile_sql::catalog::task::Task;
 
 use super::{Visit, table};
 use crate::units;

@@ -19,8 +19,8 @@ use axum::response::{Html, IntoResponse, Redirect, Response};
 use axum::routing::{get, post};
 use axum::{Extension, Form, Router};
 use maud::{DOCTYPE, Markup, html};
+use rutile_error::Result;
 use rutile_net::Caller;
-use rutile_sql::Result;
 use serde::Deserialize;
 
 use crate::Console;

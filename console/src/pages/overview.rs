@@ -1,7 +1,7 @@
 //! Is it well?
 
 use maud::{Markup, html};
-use rutile_sql::Result;
+use rutile_error::Result;
 
 use super::Visit;
 use crate::findings::{self, Level};

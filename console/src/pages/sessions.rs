@@ -4,11 +4,11 @@ use axum::Form;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
+use rutile_error::{Error, Result};
+use rutile_monitor::audit::Event;
 use rutile_net::Dial;
 use rutile_proto::kvrpcpb::{GetLockWaitInfoRequest, WaitForEntry};
 use rutile_proto::tikvpb::tikv_client::TikvClient;
-use rutile_sql::monitor::audit::Event;
-use rutile_sql::{Error, Result};
 
 use super::{Visit, table};
 use crate::keys;

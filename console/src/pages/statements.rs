@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use maud::{Markup, html};
-use rutile_sql::Result;
-use rutile_sql::catalog::meta;
-use rutile_sql::monitor::statements::PlanSample;
+use rutile_catalog::meta;
+use rutile_error::Result;
+use rutile_monitor::statements::PlanSample;
 
 use super::Visit;
 use crate::history::{Cost, costliest};

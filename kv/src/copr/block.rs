@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, AsArray, BinaryArray, BinaryBuilder, MutableArrayData, make_array};
 use bytes::Bytes;
+use rutile_expr::EvalContext;
+use rutile_expr::expr::dictionary;
 use rutile_expr::store_plan::scan::{ScanDecoder, ScanSpec};
-use rutile_expr::{EvalContext, coded};
 use rutile_proto::codec;
 use rutile_proto::ids::Timestamp;
 
@@ -178,8 +179,8 @@ impl Block {
         }
         pieces.push(0, at, self.rows);
         let columns = self.columns.iter().zip(decoder.finish_stored());
-        let columns =
-            columns.map(|(old, new)| Ok(Column::new(pieces.of_arrays(&coded::decode(&old.read()?)?, &new)?)));
+        let columns = columns
+            .map(|(old, new)| Ok(Column::new(pieces.of_arrays(&dictionary::decode(&old.read()?)?, &new)?)));
         let settled = scanner.take_settled();
         let block = Block {
             range: self.range.clone(),

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use arrow::array::{Array, ArrayRef, ArrowNumericType, AsArray, PrimitiveArray};
 use arrow::compute::{max, min};
 use arrow::datatypes::{DataType, Decimal128Type, Int64Type, UInt64Type};
+use rutile_expr::expr::dictionary;
 use rutile_expr::store_plan::scan::ScanSpec;
-use rutile_expr::{Call, EvalContext, Expr, MysqlType, Value, coded, registry};
+use rutile_expr::{Call, EvalContext, Expr, MysqlType, Value, registry};
 
 use super::files::{Files, Place};
 use super::source::Error;
@@ -37,7 +38,7 @@ impl Column {
     #[must_use]
     pub fn new(plain: ArrayRef) -> Column {
         let has_nulls = plain.null_count() > 0;
-        let array = coded::encode(plain);
+        let array = dictionary::encode(plain);
         let distinct = array.as_any_dictionary_opt().map_or(&array, |coded| coded.values());
         let bounds = match distinct.data_type() {
             DataType::Int64 => bounds_of::<Int64Type>(distinct),
@@ -124,7 +125,7 @@ impl Limits {
         let mut all = !column.has_nulls;
         for test in &self.tests {
             let passes = test.apply(ctx, &args, 2).ok()?;
-            match rutile_expr::eval::truth_of(ctx, &passes, &test.field_type, 2).ok()?.true_count() {
+            match rutile_expr::expr::eval::truth_of(ctx, &passes, &test.field_type, 2).ok()?.true_count() {
                 0 => return Some(false),
                 ends => all &= ends == 2,
             }

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use arrow::array::ArrayRef;
 use parking_lot::Mutex;
-use rutile_expr::coded;
+use rutile_expr::expr::dictionary;
 use rutile_expr::store_plan::wire;
 
 /// A file is full with so much, or with its share of all.
@@ -69,7 +69,7 @@ impl Files {
     /// `None` if there is no room, or the disk fails: the column is not kept then.
     pub fn write(&self, array: &ArrayRef) -> Option<Place> {
         let segment = self.open()?;
-        let batch = coded::batch_of(vec![Arc::clone(array)], array.len()).ok()?;
+        let batch = dictionary::batch_of(vec![Arc::clone(array)], array.len()).ok()?;
         let bytes = wire::encode_batches(&batch.schema(), &[batch]).ok()?;
         self.bytes.fetch_add(bytes.len() as u64, Ordering::Relaxed);
         let offset = segment.len.fetch_add(bytes.len() as u64, Ordering::Relaxed);

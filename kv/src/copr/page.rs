@@ -13,9 +13,10 @@ use datafusion_common::DataFusionError;
 use futures::{StreamExt, TryStreamExt};
 use parking_lot::Mutex;
 use prost::Message;
+use rutile_expr::expr::dictionary;
 use rutile_expr::operator::task_context;
 use rutile_expr::store_plan::{Step, StorePlan, pipeline, wire};
-use rutile_expr::{Error as ExprError, EvalContext, coded};
+use rutile_expr::{Error as ExprError, EvalContext};
 use rutile_proto::copr;
 
 use super::source::{BATCH_ROWS_MAX, Error, Input, PageBounds, Progress, Source};
@@ -120,7 +121,7 @@ fn joined(batches: Vec<RecordBatch>, schema: &SchemaRef) -> Result<Vec<RecordBat
     let (mut rows, mut bytes) = (0, 0);
     let fits = |last: &RecordBatch, next: &RecordBatch| {
         rows += last.num_rows();
-        bytes += last.columns().iter().map(coded::plain_size).sum::<usize>();
+        bytes += last.columns().iter().map(dictionary::plain_size).sum::<usize>();
         let fits = rows + next.num_rows() <= BATCH_ROWS_MAX && bytes < JOINED_BYTES_MAX;
         if !fits {
             (rows, bytes) = (0, 0);
@@ -149,7 +150,7 @@ fn rows(
     source: &Arc<Mutex<Source>>,
     failure: &Arc<Mutex<Option<Error>>>,
     cancelled: Arc<AtomicBool>,
-) -> pipeline::Batches {
+) -> rutile_expr::operator::Batches {
     let (source, failure) = (Arc::clone(source), Arc::clone(failure));
     let next = move || -> Option<Result<RecordBatch, DataFusionError>> {
         let read = match cancelled.load(Ordering::Relaxed) {

@@ -10,8 +10,9 @@ use arrow::array::{Array, ArrayRef, BinaryBuilder, UInt32Array};
 use arrow::compute::take_arrays;
 use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
+use rutile_expr::expr::dictionary;
 use rutile_expr::store_plan::scan::{PREFIX_LEN, ScanDecoder, ScanSpec};
-use rutile_expr::{EvalContext, Expr, coded};
+use rutile_expr::{EvalContext, Expr};
 use rutile_proto::codec;
 use rutile_proto::kvrpcpb::IsolationLevel;
 
@@ -231,7 +232,7 @@ impl Source {
                 return Ok(None);
             };
             if let Some(found) = found {
-                let size = |at: &usize| coded::plain_size(found.column(*at));
+                let size = |at: &usize| dictionary::plain_size(found.column(*at));
                 self.given_rows += found.num_rows();
                 self.given_bytes += self.input.wanted.iter().map(size).sum::<usize>();
                 return Ok(Some(found));
@@ -293,7 +294,7 @@ impl Source {
         } else {
             let arrays =
                 picked(columns.iter().map(|column| column.read()).collect::<Result<_, _>>()?, &places)?;
-            let bytes = arrays.iter().map(coded::plain_size).sum();
+            let bytes = arrays.iter().map(dictionary::plain_size).sum();
             self.progress.scanned_bytes += bytes as u64;
             self.progress.filed_keys +=
                 if columns.iter().any(|column| column.is_filed()) { rows as u64 } else { 0 };
@@ -317,10 +318,11 @@ impl Source {
     ) -> Result<Option<RecordBatch>, Error> {
         let Input { spec, ctx, filter, wanted, .. } = &self.input;
         let arrays = spec.columns.iter().zip(arrays).map(|(column, array)| column.in_session(array, ctx));
-        let all = coded::batch_of(arrays.collect(), rows)?;
+        let all = dictionary::batch_of(arrays.collect(), rows)?;
         let open = filter.iter().enumerate().filter(|(at, _)| verdicts.get(*at).is_none_or(Option::is_none));
-        let passing = coded::passing(&all, &open.map(|(_, condition)| condition).collect::<Vec<_>>(), ctx)?;
-        Ok((passing.count_set_bits() > 0).then(|| coded::select(&all, &passing, wanted)).transpose()?)
+        let passing =
+            dictionary::passing(&all, &open.map(|(_, condition)| condition).collect::<Vec<_>>(), ctx)?;
+        Ok((passing.count_set_bits() > 0).then(|| dictionary::select(&all, &passing, wanted)).transpose()?)
     }
 
     /// What the first range has behind `end` becomes the second one.

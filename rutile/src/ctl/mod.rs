@@ -63,7 +63,7 @@ async fn table_id(endpoints: &[String], table: &str) -> Result<i64> {
     };
     let failed = |error: String| Error::Ctl(format!("the catalog cannot be read: {error}"));
     let client = rutile_client::Client::connect(endpoints).await.map_err(|e| failed(e.to_string()))?;
-    let catalog = rutile_sql::catalog::meta::load(&client.snapshot(Timestamp::MAX)).await;
+    let catalog = rutile_catalog::meta::load(&client.snapshot(Timestamp::MAX)).await;
     let catalog = catalog.map_err(|e| failed(e.to_string()))?;
     let same = |a: &str, b: &str| a.eq_ignore_ascii_case(b);
     let tables = catalog.databases.iter().filter(|(info, _)| same(&info.name, database));

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use mysql_async::Conn;
 use mysql_async::prelude::Queryable;
-use rutile_sql::parser::lexer::{Lexer, Tok};
+use rutile_parser::lexer::{Lexer, Tok};
 
 use super::Import;
 use super::load::{CHUNK_BYTES, Ending, TableLoad, TableName, beside, forms_of, statement};

@@ -3,7 +3,7 @@
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
-use rutile_sql::parser::lexer::{Lexer, Tok, Token};
+use rutile_parser::lexer::{Lexer, Tok, Token};
 
 use super::file::{self, unreadable};
 use super::progress::Progress;

@@ -1,6 +1,6 @@
 //! Rows of `INSERT … VALUES` as lines of LOAD DATA.
 
-use rutile_sql::parser::lexer::{Tok, unescape};
+use rutile_parser::lexer::{Tok, unescape};
 
 use super::text::Tokens;
 

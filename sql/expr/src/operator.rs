@@ -23,12 +23,12 @@ use datafusion_physical_plan::{
     DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties, ReplaceChildrenOptions,
 };
 use futures::StreamExt;
+use futures::stream::BoxStream;
 use parking_lot::Mutex;
 
 use crate::batch;
 use crate::error::Result;
 use crate::memory::{Memory, SortMemory};
-use crate::store_plan::pipeline::Batches;
 
 /// Rows per batch.
 pub const BATCH_ROWS_MAX: usize = 8192;
@@ -176,3 +176,6 @@ impl ExecutionPlan for Input {
         Ok(Box::pin(RecordBatchStreamAdapter::new(Arc::clone(&self.schema), stream)))
     }
 }
+
+/// Rows on their way.
+pub type Batches = BoxStream<'static, DfResult<RecordBatch>>;

@@ -10,8 +10,9 @@ use std::sync::Arc;
 use arrow::datatypes::Schema;
 use arrow::record_batch::RecordBatch;
 use parser::{parse, parse_type};
+use rutile_expr::convert::assignment;
+use rutile_expr::convert::assignment::Target;
 use rutile_expr::types::format::to_text;
-use rutile_expr::types::store::{self, Target};
 use rutile_expr::{Datum, Error, EvalContext, Expr, FieldType, OnBadValue, Result, SqlMode, array};
 
 fn context() -> EvalContext {
@@ -110,7 +111,8 @@ fn assign(strict: bool, column_type: &str, text: &str) -> String {
     let to = parse_type(&ctx, column_type);
     let target = Target { column: "c", row: 1, field_type: &to };
     let expr = parse(&ctx, text).unwrap();
-    let assigned = expr.eval_scalar(&ctx).and_then(|v| store::assign(&ctx, v, expr.field_type(), &target));
+    let assigned =
+        expr.eval_scalar(&ctx).and_then(|v| assignment::assign(&ctx, v, expr.field_type(), &target));
     match assigned {
         Err(Error::Internal(text)) => format!("INTERNAL {text}"),
         Err(e) => format!("{} {e}", e.code()),

@@ -11,12 +11,12 @@ use serde::{Deserialize, Serialize};
 
 use super::failed;
 use super::segment::{Manifest, Segment, Span, SpanId};
-use crate::Result;
-use crate::catalog::meta;
-use crate::catalog::model::{Change, InfoSchema, TableInfo, TableKind};
-use crate::context::StatementContext;
-use crate::parser::ast::BackupOf;
-use crate::table::{auto_id, index, row};
+use rutile_catalog::meta;
+use rutile_catalog::model::{Change, InfoSchema, TableInfo, TableKind};
+use rutile_catalog::table::{auto_id, index, row};
+use rutile_error::Result;
+use rutile_parser::ast::BackupOf;
+use rutile_planner::context::StatementContext;
 
 /// The span of the catalog.
 pub const CATALOG: &str = "6d";
@@ -62,9 +62,9 @@ impl Scope {
     /// Fails unless the schema has all that is named.
     pub fn check(&self, schema: &InfoSchema) -> Result<()> {
         self.0.iter().try_for_each(|(db, table)| match table {
-            None if schema.database(db).is_none() => Err(crate::Error::BadDb { db: db.clone() }),
+            None if schema.database(db).is_none() => Err(rutile_error::Error::BadDb { db: db.clone() }),
             Some(table) if schema.permanent(db, table).is_none() => {
-                Err(crate::Error::NoSuchTable { db: db.clone(), table: table.clone() })
+                Err(rutile_error::Error::NoSuchTable { db: db.clone(), table: table.clone() })
             }
             _ => Ok(()),
         })

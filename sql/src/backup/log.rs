@@ -16,9 +16,9 @@ use super::segment::Segment;
 use super::storage::Storage;
 use super::work::Work;
 use super::{Hold, take};
-use crate::Result;
-use crate::catalog::{Catalog, meta};
-use crate::contained::contained;
+use rutile_catalog::{Catalog, meta};
+use rutile_error::Result;
+use rutile_error::panic::contained;
 
 const PREFIX: &[u8] = b"mbackup";
 const INTERVAL: Duration = Duration::from_secs(5);

@@ -18,7 +18,7 @@ use rutile_client::{Client, Feature, Timestamp};
 
 pub use self::restore::restore;
 pub use self::take::back_up;
-use crate::{Error, Result};
+use rutile_error::{Error, Result};
 
 /// Versions are kept so long for an interrupted backup or restore to go on with.
 const RESUMABLE_S: u64 = 3600;

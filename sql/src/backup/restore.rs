@@ -19,15 +19,16 @@ use super::storage::Storage;
 use super::target::{Renaming, Target};
 use super::work::Work;
 use super::{Done, Hold, RESUMABLE_S, check_stores, failed, utc};
-use crate::Result;
-use crate::catalog::model::{Change, TableId};
-use crate::catalog::{Catalog, meta};
-use crate::context::StatementContext;
-use crate::ddl::create_table::check_table_name;
-use crate::parser::ast::{Backup, BackupOf, ObjectName};
-use crate::statistics;
-use crate::table::auto_id::{self, Sequence};
-use crate::table::row;
+use crate::ddl::definition::create_table::check_table_name;
+use rutile_catalog::model::{Change, TableId};
+use rutile_catalog::statistics;
+use rutile_catalog::table::auto_id;
+use rutile_catalog::table::auto_id::Sequence;
+use rutile_catalog::table::row;
+use rutile_catalog::{Catalog, meta};
+use rutile_error::Result;
+use rutile_parser::ast::{Backup, BackupOf, ObjectName};
+use rutile_planner::context::StatementContext;
 
 /// Of a smaller block no table file is made.
 const FILE_BYTES_MIN: u64 = 32 << 10;
@@ -275,7 +276,7 @@ impl Restoring<'_> {
                 self.client.ingest(commit_ts, pairs, CommandPri::Normal).await?;
             }
             self.work.advance(block.len, bytes).await;
-            Ok::<_, crate::Error>((versions, bytes))
+            Ok::<_, rutile_error::Error>((versions, bytes))
         };
         let (mut read, mut unnoted) = (stream::iter(blocks).map(each).buffered(self.work.concurrency), 0);
         while let Some((versions, bytes)) = read.try_next().await? {

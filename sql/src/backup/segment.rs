@@ -16,8 +16,8 @@ use serde::{Deserialize, Serialize};
 
 use super::storage::Storage;
 use super::{failed, utc};
-use crate::Result;
-use crate::bulk::Pace;
+use rutile_error::Result;
+use rutile_executor::bulk::Pace;
 
 /// Manifests that are read at a time.
 const READ_AHEAD: usize = 16;

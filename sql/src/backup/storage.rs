@@ -21,8 +21,8 @@ use url::Url;
 
 use super::definitions::Scope;
 use super::failed;
-use crate::Result;
-use crate::bulk::Pace;
+use rutile_error::Result;
+use rutile_executor::bulk::Pace;
 
 const LABEL: &str = "rutile-backup.json";
 const NO_PLACE: &str =
@@ -150,11 +150,11 @@ impl Storage {
     }
 
     /// An error about this place.
-    pub fn failed(&self, what: impl std::fmt::Display) -> crate::Error {
+    pub fn failed(&self, what: impl std::fmt::Display) -> rutile_error::Error {
         failed(format!("{} {what}", self.place))
     }
 
-    fn damaged(&self, name: &str) -> crate::Error {
+    fn damaged(&self, name: &str) -> rutile_error::Error {
         self.failed(format!("is damaged: {name} is not as it was written"))
     }
 

@@ -14,9 +14,9 @@ use super::segment::{Block, Manifest, Segment, SpanId, Sum};
 use super::storage::Storage;
 use super::work::Work;
 use super::{Done, Hold, RESUMABLE_S, check_stores, log, utc};
-use crate::Result;
-use crate::context::StatementContext;
-use crate::parser::ast::{Backup, BackupKind};
+use rutile_error::Result;
+use rutile_parser::ast::{Backup, BackupKind};
+use rutile_planner::context::StatementContext;
 
 const PENDING: &str = "pending";
 /// A file ends when it is so large,

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use super::definitions::Scope;
-use crate::catalog::infoschema::Ids;
-use crate::catalog::model::{Change, DatabaseId, DatabaseInfo, InfoSchema, TableId, TableInfo};
 use crate::ddl::public_part;
-use crate::privilege::AccountSet;
-use crate::{Error, Result};
+use rutile_catalog::model::{Change, DatabaseId, DatabaseInfo, InfoSchema, TableId, TableInfo};
+use rutile_catalog::privilege::AccountSet;
+use rutile_catalog::service::Ids;
+use rutile_error::{Error, Result};
 
 /// Another name for the one database that is restored, and perhaps for its one table.
 pub struct Renaming {

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::catalog::task::Task;
-use crate::context::StatementContext;
-use crate::parser::ast::BackupOptions;
-use crate::{Error, Result};
+use rutile_catalog::meta::task::Task;
+use rutile_error::{Error, Result};
+use rutile_parser::ast::BackupOptions;
+use rutile_planner::context::StatementContext;
 
 const TICK: Duration = Duration::from_millis(500);
 

@@ -8,17 +8,18 @@ use std::sync::Arc;
 use rutile_expr::SqlMode;
 use rutile_expr::types::{Collation, FieldType, MysqlType, field_type::Family};
 
-use crate::catalog::infoschema::Catalog;
-use crate::catalog::model::{
+use rutile_catalog::model::{
     Access, Change, ColumnDefault, ColumnId, ColumnInfo, SchemaState, TableChange, TableId, TableInfo,
 };
-use crate::catalog::underway::OwnChange;
-use crate::context::StatementContext;
-use crate::parser::ast::{ColumnDef, ColumnOption, CreateTable, TableConstraint};
-use crate::plan::OutputColumn;
-use crate::{Error, Result};
+use rutile_catalog::service::Catalog;
+use rutile_catalog::service::active_changes::OwnChange;
+use rutile_error::{Error, Result};
+use rutile_parser::ast::{ColumnDef, ColumnOption, CreateTable, TableConstraint};
+use rutile_planner::context::StatementContext;
+use rutile_planner::plan::OutputColumn;
 
-use super::{create_table, database_name, job, note, partition, temporary, writable_database};
+use super::definition::{create_table, partition};
+use super::{database_name, job, note, temporary, writable_database};
 
 /// Longer texts become TEXT columns.
 const VARCHAR_CHARS_MAX: u32 = 512;

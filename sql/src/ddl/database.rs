@@ -2,15 +2,16 @@
 
 use std::sync::Arc;
 
-use crate::catalog::infoschema::Catalog;
-use crate::catalog::model::{Access, Change, DatabaseId, DatabaseInfo, InfoSchema, TableId};
-use crate::context::StatementContext;
-use crate::parser::ast::{AlterDatabase, CreateDatabase, DatabaseOptions, DropDatabase};
-use crate::{Error, Result};
+use rutile_catalog::model::{Access, Change, DatabaseId, DatabaseInfo, InfoSchema, TableId};
+use rutile_catalog::service::Catalog;
+use rutile_error::{Error, Result};
 use rutile_expr::types::Collation;
+use rutile_parser::ast::{AlterDatabase, CreateDatabase, DatabaseOptions, DropDatabase};
+use rutile_planner::context::StatementContext;
 
+use super::definition::foreign_key;
 use super::exclusive::exclusively;
-use super::{foreign_key, job, note, types, writable_database};
+use super::{job, note, types, writable_database};
 
 fn refuse_unsupported(options: &DatabaseOptions) -> Result<()> {
     if options.encryption.as_deref().is_some_and(|value| !value.eq_ignore_ascii_case("n")) {

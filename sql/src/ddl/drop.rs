@@ -2,15 +2,16 @@
 
 use std::sync::Arc;
 
-use crate::catalog::infoschema::Catalog;
-use crate::catalog::model::{Change, InfoSchema, TableId, TableInfo, TableKind};
-use crate::catalog::system_tables;
-use crate::context::StatementContext;
-use crate::parser::ast::{DropTable, ObjectName};
-use crate::{Error, Result};
+use rutile_catalog::model::{Change, InfoSchema, TableId, TableInfo, TableKind};
+use rutile_catalog::service::Catalog;
+use rutile_error::{Error, Result};
+use rutile_executor::system_tables;
+use rutile_parser::ast::{DropTable, ObjectName};
+use rutile_planner::context::StatementContext;
 
+use super::definition::foreign_key;
 use super::exclusive::{Found, exclusively};
-use super::{access_denied, database_name, find_table, foreign_key, job, note, own_tables, temporary};
+use super::{access_denied, database_name, find_table, job, note, own_tables, temporary};
 
 /// Drops all of the tables or, if one is missing, none.
 pub async fn drop_tables(drop: &DropTable, ctx: &StatementContext, catalog: &Catalog) -> Result<()> {

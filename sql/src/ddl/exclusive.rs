@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use crate::catalog::infoschema::{Catalog, Ids};
-use crate::catalog::model::{Access, Change, DatabaseId, InfoSchema, TableChange, TableId, TableInfo};
-use crate::context::StatementContext;
-use crate::{Error, Result};
+use rutile_catalog::model::{Access, Change, DatabaseId, InfoSchema, TableChange, TableId, TableInfo};
+use rutile_catalog::service::{Catalog, Ids};
+use rutile_error::{Error, Result};
+use rutile_planner::context::StatementContext;
 
 /// How often a change looks whether the one before it is through.
 const BUSY_PAUSE: Duration = Duration::from_millis(10);

@@ -1,46 +1,28 @@
 //! Schema changes.
 //!
 //! Each statement is decided by pure functions from the syntax tree and a snapshot to a list of
-//! [`Change`](crate::catalog::model::Change)s, which [`Catalog::change`] writes with the next schema version. Changes of tables in use
+//! [`Change`](rutile_catalog::model::Change)s, which [`Catalog::change`] writes with the next schema version. Changes of tables in use
 //! take several versions, one after the other ([`job`]).
 
-mod algorithm;
 mod alter;
-mod alter_columns;
-mod alter_indexes;
-mod alter_partitions;
 pub mod backfill;
-mod check;
-pub mod column;
-mod comment;
-mod copy;
-mod copy_in_use;
 pub mod create_select;
-pub mod create_table;
 mod database;
-mod default_expr;
+pub mod definition;
 mod drop;
 mod exclusive;
-mod expression;
-mod foreign_key;
-mod generated;
-mod generated_key;
-mod index;
 pub mod job;
-mod key_expr;
 pub mod own_tables;
-mod partition;
+mod rebuild;
 mod recover;
-mod references;
 mod rename;
 pub mod table_locks;
-mod table_options;
 mod temporary;
 #[cfg(test)]
 mod tests;
 mod view;
-pub use crate::catalog::types;
-pub use alter_columns::public_part;
+pub use self::alter::columns::public_part;
+pub use rutile_catalog::types;
 pub use view::refresh as refresh_views;
 
 use std::sync::Arc;
@@ -48,14 +30,20 @@ use std::time::Duration;
 
 use rutile_expr::context::Level;
 
-use crate::catalog::infoschema::Catalog;
-use crate::catalog::model::{
+use self::alter::columns;
+use self::definition::check;
+use self::definition::create_table;
+use self::definition::foreign_key;
+use self::definition::foreign_key::Place;
+use self::definition::partition;
+use self::definition::table_options;
+use rutile_catalog::model::{
     Access, Change, DatabaseEntry, InfoSchema, TableChange, TableId, TableInfo, TableKind,
 };
-use crate::context::StatementContext;
-use crate::parser::ast::{CreateTable, ObjectName, Statement};
-use crate::{Error, Result};
-use foreign_key::Place;
+use rutile_catalog::service::Catalog;
+use rutile_error::{Error, Result};
+use rutile_parser::ast::{CreateTable, ObjectName, Statement};
+use rutile_planner::context::StatementContext;
 
 /// Runs a statement that changes the schema.
 pub async fn execute(statement: &Statement, ctx: &StatementContext, catalog: &Arc<Catalog>) -> Result<()> {
@@ -171,13 +159,13 @@ fn table_like(
     if source.kind != TableKind::Base {
         return Err(Error::WrongObject { name: format!("{database}.{}", like.name), expected: "BASE TABLE" });
     }
-    let mut table = alter_columns::public_part(source);
+    let mut table = columns::public_part(source);
     table.foreign_keys.clear();
     table.locks.clear();
     table.name = create.name.name.clone();
     check::name_anew(&mut table)?;
     table.auto_increment = 0;
-    table.create_time_ms = crate::catalog::infoschema::now_ms();
+    table.create_time_ms = rutile_catalog::service::now_ms();
     Ok(table)
 }
 

@@ -5,9 +5,9 @@
 
 use std::sync::Arc;
 
-use crate::catalog::model::{TableInfo, TableKind};
-use crate::context::StatementContext;
-use crate::parser::ast::{CreateTable, ObjectName, Statement, TableLock, TableOption};
+use rutile_catalog::model::{TableInfo, TableKind};
+use rutile_parser::ast::{CreateTable, ObjectName, Statement, TableLock, TableOption};
+use rutile_planner::context::StatementContext;
 
 pub const DATABASE: &str = "mysql";
 

@@ -5,15 +5,16 @@ use std::sync::Arc;
 
 use rutile_expr::context::Level;
 
-use crate::catalog::Catalog;
-use crate::catalog::dropped;
-use crate::catalog::meta::Definition;
-use crate::catalog::model::{Change, TableInfo};
-use crate::context::StatementContext;
-use crate::parser::ast::RecoverTable;
-use crate::{Error, Result};
+use rutile_catalog::Catalog;
+use rutile_catalog::gc;
+use rutile_catalog::meta::Definition;
+use rutile_catalog::model::{Change, TableInfo};
+use rutile_error::{Error, Result};
+use rutile_parser::ast::RecoverTable;
+use rutile_planner::context::StatementContext;
 
-use super::{create_table, database_name, job, writable_database};
+use super::definition::create_table;
+use super::{database_name, job, writable_database};
 
 /// Brings the table back that had the name last.
 pub async fn recover(recover: &RecoverTable, ctx: &StatementContext, catalog: &Catalog) -> Result<()> {
@@ -24,7 +25,7 @@ pub async fn recover(recover: &RecoverTable, ctx: &StatementContext, catalog: &C
         known.database.eq_ignore_ascii_case(&database)
             && known.table.name.eq_ignore_ascii_case(&recover.table.name)
     };
-    let keys = dropped::change(catalog, |dropped| {
+    let keys = gc::change(catalog, |dropped| {
         let schema = catalog.snapshot();
         let entry = writable_database(&schema, &database)?;
         if schema.table(&database, name).is_some() {

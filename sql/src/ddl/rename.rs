@@ -2,14 +2,16 @@
 
 use std::sync::Arc;
 
-use crate::catalog::infoschema::Catalog;
-use crate::catalog::model::{Change, InfoSchema, TableId, TableInfo, TableKind};
-use crate::context::StatementContext;
-use crate::parser::ast::ObjectName;
-use crate::{Error, Result};
+use rutile_catalog::model::{Change, InfoSchema, TableId, TableInfo, TableKind};
+use rutile_catalog::service::Catalog;
+use rutile_error::{Error, Result};
+use rutile_parser::ast::ObjectName;
+use rutile_planner::context::StatementContext;
 
-use super::foreign_key::{self, Place};
-use super::{access_denied, create_table, database_name, exclusive, find_table, job, writable_database};
+use super::definition::create_table;
+use super::definition::foreign_key;
+use super::definition::foreign_key::Place;
+use super::{access_denied, database_name, exclusive, find_table, job, writable_database};
 
 /// Renames one after the other, so that tables can change places through a third name; all or none.
 pub async fn rename_tables(

@@ -5,12 +5,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::catalog::infoschema::Catalog;
-use crate::catalog::model::{
+use rutile_catalog::model::{
     Access, Change, DatabaseId, InfoSchema, LockHolder, TableId, TableInfo, TableLock,
 };
-use crate::context::StatementContext;
-use crate::{Error, Result};
+use rutile_catalog::service::Catalog;
+use rutile_error::{Error, Result};
+use rutile_planner::context::StatementContext;
 
 use super::exclusive;
 

@@ -3,20 +3,21 @@
 
 use std::sync::Arc;
 
-use crate::catalog::infoschema::now_ms;
-use crate::catalog::model::{ColumnInfo, TableId, TableInfo};
-use crate::catalog::temporary::Owned;
-use crate::context::StatementContext;
-use crate::parser::ast::{AlterAction, CreateTable, ObjectName, TableConstraint};
-use crate::{Error, Result};
+use rutile_catalog::model::{ColumnInfo, TableId, TableInfo};
+use rutile_catalog::service::now_ms;
+use rutile_catalog::temporary::Owned;
+use rutile_error::{Error, Result};
+use rutile_parser::ast::{AlterAction, CreateTable, ObjectName, TableConstraint};
+use rutile_planner::context::StatementContext;
 
-use super::algorithm::Way;
-use super::copy::{self, Copier};
-use super::foreign_key::Place;
+use super::alter::algorithm;
+use super::alter::algorithm::Way;
+use super::definition::foreign_key::Place;
+use super::definition::{create_table, partition};
 use super::job::progress::Progress;
-use super::{
-    algorithm, alter, create_table, database_name, note, own_tables, partition, table_like, writable_database,
-};
+use super::rebuild;
+use super::rebuild::Copier;
+use super::{alter, database_name, note, own_tables, table_like, writable_database};
 
 /// The session's own table behind a name.
 pub fn find<'a>(name: &ObjectName, ctx: &'a StatementContext) -> Result<Option<&'a Owned>> {
@@ -89,7 +90,7 @@ pub async fn alter(owned: &Owned, actions: &[AlterAction], ctx: &StatementContex
     let mut table = Arc::new(table);
     let copied = async {
         let copy = Copier::new(old, &table, Way::Copy, ctx)?;
-        copy::rows(copy, ctx, &Progress::default()).await
+        rebuild::rows(copy, ctx, &Progress::default()).await
     };
     match copied.await {
         Ok(copied) => {

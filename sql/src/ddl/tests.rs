@@ -3,18 +3,19 @@
 use rutile_expr::types::Collation;
 use rutile_expr::{EvalContext, SqlMode};
 
-use super::{comment, create_table};
-use crate::Result;
-use crate::binder::golden;
-use crate::catalog::model::TableInfo;
-use crate::catalog::show_create;
-use crate::parser::ast::Statement;
-use crate::parser::{ParseOptions, parse_one};
+use super::definition::{comment, create_table};
+use crate::test_context;
+use rutile_catalog::display::show_create;
+use rutile_catalog::model::TableInfo;
+use rutile_error::Result;
+use rutile_parser::ParseOptions;
+use rutile_parser::ast::Statement;
+use rutile_parser::parse_one;
 
 fn build(sql: &str) -> Result<TableInfo> {
     match parse_one(sql.as_bytes(), ParseOptions::default())?.statement {
         Statement::CreateTable(create) => {
-            create_table::build(&create, Collation::DEFAULT, &golden::context(&[]))
+            create_table::build(&create, Collation::DEFAULT, &test_context::context(&[]))
         }
         other => panic!("not CREATE TABLE: {other:?}"),
     }

@@ -5,23 +5,25 @@ use std::sync::Arc;
 use rutile_expr::context::Level;
 use rutile_expr::types::Collation;
 
-use crate::binder::{self, BindContext, ViewQuery};
-use crate::catalog::infoschema::{Catalog, now_ms};
-use crate::catalog::model::{
+use rutile_catalog::model::{
     Change, ColumnDefault, ColumnId, ColumnInfo, DatabaseId, HandleKind, IndexId, InfoSchema, SchemaState,
     TableId, TableInfo, TableKind, ViewAlgorithm, ViewInfo,
 };
-use crate::context::StatementContext;
-use crate::parser::ast::{
+use rutile_catalog::privilege::AccountName;
+use rutile_catalog::service::{Catalog, now_ms};
+use rutile_error::{Error, Result};
+use rutile_parser::ast::{
     CreateView, DropTable, Expr, Ident, ObjectName, Query, Select, SelectItem, SetExpr, TableFactor,
     TableRef, ViewAction,
 };
-use crate::plan::schema::OutputColumn;
-use crate::privilege::AccountName;
-use crate::{Error, Result};
+use rutile_planner::binder;
+use rutile_planner::binder::{BindContext, ViewQuery};
+use rutile_planner::context::StatementContext;
+use rutile_planner::plan::schema::OutputColumn;
 
+use super::definition::create_table;
 use super::drop::missing;
-use super::{access_denied, create_table, database_name, job, note, writable_database};
+use super::{access_denied, database_name, job, note, writable_database};
 
 /// Those stay as they are.
 fn is_system_view(view: &TableInfo) -> bool {

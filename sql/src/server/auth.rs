@@ -1,5 +1,5 @@
 //! How clients prove passwords: pure functions over scrambles, and the cache and RSA key of `caching_sha2_password`. What is stored
-//! of a password is [`crate::privilege::password`]'s.
+//! of a password is [`rutile_catalog::privilege::password`]'s.
 
 use std::sync::{Arc, OnceLock};
 
@@ -9,8 +9,8 @@ use rsa::{Oaep, RsaPrivateKey};
 use sha1::Sha1;
 use sha2::{Digest, Sha256};
 
-use crate::privilege::password::{same, verify};
-use crate::{Error, Result};
+use rutile_catalog::privilege::password::{same, verify};
+use rutile_error::{Error, Result};
 
 /// Bytes of the random challenge.
 pub const NONCE_BYTES: usize = 20;
@@ -119,8 +119,8 @@ impl AuthState {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::privilege::AuthPlugin;
-    use crate::privilege::password::{hash_password, native_hash};
+    use rutile_catalog::privilege::AuthPlugin;
+    use rutile_catalog::privilege::password::{hash_password, native_hash};
 
     const NONCE: &[u8; 20] = b"abcdefghij0123456789";
 

@@ -1,6 +1,6 @@
 //! The protocol's integers and strings: length-encoded, fixed and NUL-terminated.
 
-use crate::{Error, Result};
+use rutile_error::{Error, Result};
 
 /// Appends a length-encoded integer.
 pub fn put_lenenc_int(out: &mut Vec<u8>, value: u64) {

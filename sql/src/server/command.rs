@@ -14,12 +14,12 @@ use super::login::{LoginError, change_user};
 use super::params::{decode_attributes, decode_execute, decode_long_data};
 use super::response::{write_column, write_end, write_eof, write_error, write_field_list_column, write_ok};
 use super::resultset::RowFormat;
-use crate::parser::ast::Statement;
-use crate::parser::parse_first;
-use crate::plan::OutputColumn;
-use crate::session::text_plan::TextHit;
+use crate::session::planning::non_prepared::TextHit;
 use crate::session::{OkInfo, Request};
-use crate::{Error, Result};
+use rutile_error::{Error, Result};
+use rutile_parser::ast::Statement;
+use rutile_parser::parse_first;
+use rutile_planner::plan::OutputColumn;
 
 const COM_QUIT: u8 = 1;
 const COM_INIT_DB: u8 = 2;

@@ -18,11 +18,11 @@ use super::login::{LOGIN_PAYLOAD_BYTES_MAX, LoginError, log_in, refuse};
 use super::packet::{PacketError, PacketIo};
 use super::params::Bound;
 use super::response::{write_error, write_ok};
-use crate::Error;
-use crate::contained::raised;
-use crate::plan::SchemaRef;
+use crate::instance::Counters;
 use crate::session::Session;
-use crate::session::instance::Counters;
+use rutile_error::Error;
+use rutile_error::panic::raised;
+use rutile_planner::plan::SchemaRef;
 
 /// What the protocol keeps of a prepared statement between its commands.
 #[derive(Default)]

@@ -4,7 +4,7 @@ use mysql_common::constants::{CapabilityFlags, StatusFlags};
 
 use super::auth::NONCE_BYTES;
 use super::codec::Reader;
-use crate::{Error, Result};
+use rutile_error::{Error, Result};
 
 /// What this server can do, apart from TLS.
 pub const SERVER_CAPABILITIES: CapabilityFlags = CapabilityFlags::from_bits_truncate(

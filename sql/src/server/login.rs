@@ -11,13 +11,13 @@ use super::auth::{NONCE_BYTES, native_verify, random_nonce};
 use super::handshake::{HandshakeResponse, SERVER_CAPABILITIES, greeting};
 use super::packet::{PacketError, PacketIo};
 use super::response::write_error;
-use crate::monitor::audit::Event;
-use crate::privilege::password::verify;
-use crate::privilege::{Account, AccountName, AuthPlugin, Tls};
+use crate::instance::account_usage::CountedConnection;
+use crate::instance::{VERSION, now_micros};
 use crate::session::Login;
-use crate::session::account_use::CountedConnection;
-use crate::session::instance::{VERSION, now_micros};
-use crate::{Error, Result};
+use rutile_catalog::privilege::password::verify;
+use rutile_catalog::privilege::{Account, AccountName, AuthPlugin, Tls};
+use rutile_error::{Error, Result};
+use rutile_monitor::audit::Event;
 
 /// What a client may send before it has logged in.
 pub const LOGIN_PAYLOAD_BYTES_MAX: usize = 128 << 10;

@@ -32,14 +32,14 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::catalog::Catalog;
 use crate::config::Config;
 use crate::ddl::job::context::Host;
 use crate::ddl::job::keeper;
-use crate::session::gc::Collector;
-use crate::session::instance::Instance;
-use crate::statistics::worker::Worker;
+use crate::instance::Instance;
+use crate::instance::gc::Collector;
 use auth::AuthState;
+use rutile_catalog::Catalog;
+use rutile_catalog::statistics::worker::Worker;
 
 /// Why a server does not start: one line for the operator.
 #[derive(Debug, thiserror::Error)]

@@ -6,7 +6,7 @@ use mysql_common::constants::ColumnType;
 use rutile_expr::types::{Charset, Datum, Duration, Time};
 
 use super::codec::Reader;
-use crate::{Error, Result};
+use rutile_error::{Error, Result};
 
 /// A parameter's type as the client bound it.
 #[derive(Debug, Clone, Copy, PartialEq)]

@@ -8,9 +8,9 @@ use super::connection::Conn;
 use super::params::decode_execute;
 use super::response::{write_column, write_end, write_eof};
 use super::resultset::{NULL_CELL, RowFormat, put_binary_int, put_text};
-use crate::executor::point_read::{PointCell, PointRow};
+use crate::session::planning::non_prepared::TextHit;
 use crate::session::point_read::PointAnswer;
-use crate::session::text_plan::TextHit;
+use rutile_executor::operator::scan::point_read::{PointCell, PointRow};
 
 const COM_STMT_EXECUTE: u8 = 23;
 

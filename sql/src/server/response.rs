@@ -6,9 +6,9 @@ use rutile_expr::types::{Charset, Collation, MysqlType};
 use super::codec::{put_lenenc_bytes, put_lenenc_int};
 use super::packet::PacketIo;
 use super::resultset::put_text;
-use crate::Error;
-use crate::plan::OutputColumn;
 use crate::session::{OkInfo, StateChange};
+use rutile_error::Error;
+use rutile_planner::plan::OutputColumn;
 
 /// The collation id of everything that is no text.
 const BINARY_COLLATION_ID: u16 = 63;

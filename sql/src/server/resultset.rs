@@ -11,8 +11,8 @@ use rutile_expr::types::field_type::NOT_FIXED_DECIMALS;
 use rutile_expr::types::{Charset, Duration, FieldType, MysqlType, Time, number};
 
 use super::codec::{put_lenenc_bytes, put_lenenc_int};
-use crate::plan::OutputColumn;
-use crate::{Error, Result};
+use rutile_error::{Error, Result};
+use rutile_planner::plan::OutputColumn;
 
 /// How rows are written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -264,7 +264,7 @@ fn put_string_cell(cells: &Cells<'_>, row: usize, out: &mut Vec<u8>) {
         Cells::Text(array, charset) => put_text(out, array.value(row), *charset),
         Cells::Bytes(array) => put_lenenc_bytes(out, array.value(row)),
         Cells::Json(array, charset) => {
-            put_text(out, &rutile_expr::json::to_string(array.value(row)), *charset)
+            put_text(out, &rutile_expr::types::json::to_string(array.value(row)), *charset)
         }
         Cells::Enum(array, elems, charset) => {
             let index = array.value(row) as usize;

@@ -15,11 +15,11 @@ use super::connection::{Conn, ConnectionError, Cursor};
 use super::packet::PacketIo;
 use super::response::{write_column, write_end, write_eof, write_error, write_ok};
 use super::resultset::{BatchWriter, RowFormat, normalize};
-use crate::context::{LocalFileRequest, LocalFiles, Rows, StatementContext};
-use crate::parser::ast::Statement;
-use crate::plan::{Schema, SchemaRef};
 use crate::session::{QueryResult, Request, ResultSet};
-use crate::{Error, Result};
+use rutile_error::{Error, Result};
+use rutile_parser::ast::Statement;
+use rutile_planner::context::{LocalFileRequest, LocalFiles, Rows, StatementContext};
+use rutile_planner::plan::{Schema, SchemaRef};
 
 type Outcome<T> = std::result::Result<T, ConnectionError>;
 

@@ -12,9 +12,9 @@ use axum::routing::get;
 use axum::{Json, Router};
 
 use crate::backup::log::Log;
-use crate::catalog::Ended;
-use crate::monitor::statements::{BUCKET_ENDS, BUCKETS};
-use crate::session::instance::{Instance, VERSION};
+use crate::instance::{Instance, VERSION};
+use rutile_catalog::Ended;
+use rutile_monitor::statements::{BUCKET_ENDS, BUCKETS};
 
 /// Of the buckets of statements' times, so many make one of `/metrics`.
 const BUCKETS_JOINED: usize = 10;

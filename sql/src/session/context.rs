@@ -7,11 +7,11 @@ use parking_lot::Mutex;
 use rutile_expr::{EvalContext, Memory, OnBadValue};
 use tokio_util::sync::CancellationToken;
 
-use super::instance::now_micros;
-use super::variables::Derived;
 use super::{Request, Session};
-use crate::catalog::model::InfoSchema;
-use crate::context::{Effects, Settings, StatementContext, StatementTxn};
+use crate::instance::now_micros;
+use crate::variables::Derived;
+use rutile_catalog::model::InfoSchema;
+use rutile_planner::context::{Effects, Settings, StatementContext, StatementTxn};
 
 impl Session {
     /// What one execution of a statement knows.

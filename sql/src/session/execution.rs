@@ -11,20 +11,21 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use super::instance::Counters;
-use super::prepared::CachedPlan;
 use super::transaction::OpenTransaction;
 use super::{OkInfo, QueryResult, Request, ResultSet, Session};
-use crate::binder::BindContext;
-use crate::catalog::gate::SchemaGate;
-use crate::catalog::model::{Access, TableId, TableInfo};
-use crate::catalog::usage::SchemaPin;
-use crate::context::{Isolation, Output, Rows, StatementContext, StatementTxn};
-use crate::executor::{into_file, load_data};
-use crate::parser::ast::{IntoClause, LoadConflict, Query, SetExpr, Statement};
-use crate::plan::{Plan, SchemaRef};
-use crate::privilege::Privileges;
-use crate::{Error, Result};
+use crate::instance::Counters;
+use crate::plan_cache::CachedPlan;
+use rutile_catalog::metadata_lock::SchemaPin;
+use rutile_catalog::model::{Access, TableId, TableInfo};
+use rutile_catalog::privilege::Privileges;
+use rutile_catalog::service::commit_gate::SchemaGate;
+use rutile_error::{Error, Result};
+use rutile_executor::dml::load_data;
+use rutile_executor::into_file;
+use rutile_parser::ast::{IntoClause, LoadConflict, Query, SetExpr, Statement};
+use rutile_planner::binder::BindContext;
+use rutile_planner::context::{Isolation, Output, Rows, StatementContext, StatementTxn};
+use rutile_planner::plan::{Plan, SchemaRef};
 
 /// How often a statement is tried again after it lost against another transaction.
 const TRIES_MAX: u32 = 30;
@@ -195,16 +196,16 @@ impl Session {
         if let Statement::LoadData(load) = &**statement {
             self.check_statement(statement)?;
             let names = BindContext { statement: ctx, param_types: &[] };
-            let target = crate::binder::load_target(load, names)?;
+            let target = rutile_planner::binder::load_target(load, names)?;
             let table = Arc::clone(&target.table);
             self.check_lock(&target.db, &table)?;
             let related = ctx.schema.related(&table);
             self.use_tables(std::iter::once(&table).chain(&related), ctx, pin)?;
             bind_rules(std::iter::once(&table).chain(&related), ctx)?;
-            let defaults = crate::binder::bind_defaults("", &table, names)?;
+            let defaults = rutile_planner::binder::bind_defaults("", &table, names)?;
             let text = load_data::text_type(load)?;
             let fields: Vec<_> = load_data::variables_of(load).map(|name| (name, text.clone())).collect();
-            let set = crate::binder::bind_load(&target, &fields, &load.assignments, names)?;
+            let set = rutile_planner::binder::bind_load(&target, &fields, &load.assignments, names)?;
             Box::pin(load_data::execute(load, target, defaults, set, ctx)).await?;
             self.end_execution(ctx).await?;
             return Ok(QueryResult::Ok(self.effects_ok(ctx)));
@@ -230,7 +231,7 @@ impl Session {
             true => run_blocking(Arc::clone(&plan), Arc::clone(ctx)).await?,
             false => tokio::select! {
                 biased;
-                output = crate::executor::execute(&plan, ctx) => output?,
+                output = rutile_executor::execute(&plan, ctx) => output?,
                 () = ctx.cancel.cancelled() => return Err(Error::QueryInterrupted),
             },
         };
@@ -339,7 +340,14 @@ impl Session {
             if let Err(error) = committed {
                 self.released |= matches!(error, rutile_client::Error::ResultUndetermined(_));
                 let client = &self.client;
-                return Err(super::glue::commit_error(error, &ctx.schema, client, &ctx.eval, Some(txn)).await);
+                return Err(super::transaction::commit_error(
+                    error,
+                    &ctx.schema,
+                    client,
+                    &ctx.eval,
+                    Some(txn),
+                )
+                .await);
             }
         }
         if ctx.txn.is_explicit()
@@ -421,7 +429,7 @@ impl Session {
     /// `max_execution_time`, or what a hint says instead: cancels a SELECT that takes longer.
     fn time_limit(&self, statement: &Statement, cancel: &CancellationToken) -> Option<TimeLimit> {
         let Statement::Query(query) = statement else { return None };
-        let hinted = crate::binder::hints::execution_time_ms(query);
+        let hinted = rutile_planner::binder::hints::execution_time_ms(query);
         let limit_ms = hinted.unwrap_or_else(|| self.settings().max_execution_ms);
         if limit_ms == 0 {
             return None;
@@ -517,7 +525,7 @@ pub(super) fn plan_apart(
     params: usize,
     ctx: &StatementContext,
 ) -> Result<Plan> {
-    let plan = || super::glue::plan(statement, params, ctx);
+    let plan = || super::planning::plan(statement, params, ctx);
     let alone = Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread;
     if alone || text.len() <= QUICKLY_PLANNED_BYTES_MAX { plan() } else { tokio::task::block_in_place(plan) }
 }
@@ -533,7 +541,7 @@ fn may_block(statement: &Statement, text: &[u8]) -> bool {
 async fn run_blocking(plan: Arc<Plan>, ctx: Arc<StatementContext>) -> Result<Output> {
     let runtime = Handle::current();
     let all = async move {
-        match crate::executor::execute(&plan, &ctx).await? {
+        match rutile_executor::execute(&plan, &ctx).await? {
             Output::Done => Ok(Output::Done),
             Output::Rows { schema, rows } => {
                 Ok(Output::Rows { schema, rows: Rows::Batches(rows.collect(&ctx.memory).await?.0) })
@@ -549,7 +557,7 @@ fn bind_rules<'t>(tables: impl Iterator<Item = &'t Arc<TableInfo>>, ctx: &Statem
     let names = BindContext { statement: ctx, param_types: &[] };
     let mut bound = Vec::new();
     for table in tables.filter(|table| table.has_row_rules()) {
-        bound.push((table.id, crate::binder::bind_rules(table, names)?));
+        bound.push((table.id, rutile_planner::binder::bind_rules(table, names)?));
     }
     if !bound.is_empty() {
         let _ = ctx.rules.set(bound);

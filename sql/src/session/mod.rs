@@ -3,39 +3,19 @@
 //! The connection hands over parsed statements one by one ([`Session::execute`]). The answer is either OK or rows; rows are
 //! computed while they are sent, so the statement ends, and an autocommit one commits, in [`Session::finish_rows`].
 
-mod access;
-pub mod account_use;
-mod accounts;
-mod admin;
-mod analyze;
-mod as_of;
-mod bindings;
+mod authorization;
 mod context;
-mod create_select;
+mod dispatch;
 mod execution;
-mod functions;
-pub(crate) mod gc;
-pub mod glue;
-mod hinted;
-pub mod instance;
-mod maintenance;
+mod monitoring;
 mod named_locks;
-mod optimizer_trace;
 mod outcome;
+pub mod planning;
 pub mod point_read;
-mod prepare;
 pub mod prepared;
-mod proven;
-mod record;
-mod run;
-mod set;
 pub mod state;
-mod table_locks;
-pub mod text_plan;
-pub mod tracking;
+pub mod statement;
 pub mod transaction;
-pub mod variable_table;
-pub mod variables;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -52,19 +32,26 @@ use named_locks::SessionLocks;
 use rutile_client::Client;
 
 pub use self::outcome::{OkInfo, QueryResult, ResultSet, StateChange};
-use crate::catalog::temporary::TemporaryTables;
-use crate::context::{LocalFiles, StatementContext};
-use crate::monitor::Execution;
-use crate::parser::ast::{SetVar, Statement};
-use crate::privilege::{Access, AccountName};
-use crate::stack::{Apart, DEEP};
-use crate::{Error, Result};
-use account_use::CountedConnection;
-use instance::{Connection, Counters, Instance, VERSION};
+use self::planning::baseline;
+use self::planning::non_prepared;
+use self::statement::set;
+use self::statement::table_locks;
+use self::transaction::tracking;
+use crate::instance::account_usage::CountedConnection;
+use crate::instance::connection::Connection;
+use crate::instance::{Counters, Instance, VERSION};
+use crate::plan_cache::TextPlan;
+use crate::variables::{Derived, SessionVariables, Value};
 use prepared::PreparedStatements;
+use rutile_catalog::privilege::{Access, AccountName};
+use rutile_catalog::temporary::TemporaryTables;
+use rutile_error::{Error, Result};
+use rutile_monitor::Execution;
+use rutile_parser::ast::{SetVar, Statement};
+use rutile_parser::stack::{Apart, DEEP};
+use rutile_planner::context::{LocalFiles, StatementContext};
 use state::SessionState;
 use transaction::OpenTransaction;
-use variables::{Derived, SessionVariables, Value};
 
 /// How a statement came in.
 #[derive(Default)]
@@ -78,7 +65,7 @@ pub struct Request {
     /// The prepared statement it is.
     pub prepared: Option<u32>,
     /// What was known of its text, so that it was not parsed.
-    pub planned: Option<Arc<text_plan::TextPlan>>,
+    pub planned: Option<Arc<TextPlan>>,
     /// How LOAD DATA LOCAL asks the client for a file.
     pub local_files: Option<LocalFiles>,
     /// Variables that its hints set.
@@ -106,7 +93,7 @@ pub struct Session {
     warnings: Arc<Warnings>,
     open: Option<OpenTransaction>,
     /// SET TRANSACTION without a scope: isolation and READ ONLY of the next transaction only.
-    next_transaction: (Option<crate::context::Isolation>, Option<bool>),
+    next_transaction: (Option<rutile_planner::context::Isolation>, Option<bool>),
     /// The prepared statements.
     pub prepared: PreparedStatements,
     found_rows: u64,
@@ -122,11 +109,11 @@ pub struct Session {
     /// The packet behind rows can tell of changes, too (CLIENT_DEPRECATE_EOF).
     tracks_behind_rows: bool,
     limit: Option<execution::TimeLimit>,
-    running: Option<record::Running>,
+    running: Option<monitoring::Running>,
     /// What is to run beside, when the running statement is done.
-    trial: Option<proven::Trial>,
+    trial: Option<baseline::Trial>,
     /// The variables as they are without the running statement's hints.
-    before_hints: Option<Box<variables::SessionVariables>>,
+    before_hints: Option<Box<SessionVariables>>,
     /// The client asked for the connection's end: COMMIT RELEASE, KILL of itself.
     pub released: bool,
 }
@@ -544,7 +531,7 @@ impl Session {
 
 /// Whether a statement reads the warnings of the one before it, and so keeps them.
 fn is_diagnostic(statement: &Statement) -> bool {
-    use crate::parser::ast::ShowWhat;
+    use rutile_parser::ast::ShowWhat;
     match statement {
         Statement::Show(show) => matches!(show.what, ShowWhat::Warnings { .. } | ShowWhat::Errors { .. }),
         _ => false,

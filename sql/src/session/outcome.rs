@@ -5,9 +5,9 @@ use std::sync::Arc;
 use futures::StreamExt;
 use mysql_common::constants::StatusFlags;
 
-use crate::context::{Rows, StatementContext};
-use crate::plan::SchemaRef;
-use crate::stack::Apart;
+use rutile_parser::stack::Apart;
+use rutile_planner::context::{Rows, StatementContext};
+use rutile_planner::plan::SchemaRef;
 
 /// What a statement changed in the session that the client wants to know.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -8,13 +8,13 @@ use std::time::Instant;
 use rutile_client::{ReadFrom, ReadView, Timestamp};
 use rutile_expr::types::Datum;
 
-use super::instance::Counters;
-use super::prepared::CachedPlan;
-use super::record::Recorded;
-use super::text_plan::TextHit;
+use super::monitoring::Recorded;
+use super::planning::non_prepared::TextHit;
 use super::{OkInfo, Session};
-use crate::context::Isolation;
-use crate::executor::point_read::{PointRead, PointRow};
+use crate::instance::Counters;
+use crate::plan_cache::CachedPlan;
+use rutile_executor::operator::scan::point_read::{PointRead, PointRow};
+use rutile_planner::context::Isolation;
 
 /// A point read's answer.
 pub struct PointAnswer {

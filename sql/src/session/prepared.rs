@@ -2,67 +2,30 @@
 //! plan depends on have changed.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use ahash::AHashMap;
 use bytes::Bytes;
+use rutile_client::TxnMode;
+use rutile_expr::context::Warning;
+use tokio_util::sync::CancellationToken;
 
-use crate::context::{PlanSettings, StatementContext};
-use crate::executor::point_read::PointRead;
-use crate::monitor::statements::Summary;
-use crate::parser::ast::{SetVar, Statement};
-use crate::plan::{Plan, SchemaRef};
-use crate::{Error, Result};
-
-/// What a plan was made under; it serves only executions under the same.
-#[derive(Debug, Clone, PartialEq)]
-pub struct PlanKey {
-    /// The schema's version.
-    pub schema_version: i64,
-    /// The generation of the statistics.
-    pub statistics: u64,
-    /// The current database.
-    pub database: Option<String>,
-    /// What it takes from the session's variables.
-    pub settings: Arc<PlanSettings>,
-    /// Whether a transaction is open: it decides where locks are taken.
-    pub in_transaction: bool,
-}
-
-impl PlanKey {
-    /// What a plan made now is made under.
-    pub fn of(ctx: &StatementContext, in_transaction: bool) -> PlanKey {
-        PlanKey {
-            schema_version: ctx.schema.version(),
-            statistics: ctx.statistics.generation(),
-            database: ctx.database.clone(),
-            settings: Arc::clone(&ctx.settings.plan),
-            in_transaction,
-        }
-    }
-
-    /// Whether a plan made under this key serves this execution.
-    pub fn holds(&self, ctx: &StatementContext, in_transaction: bool) -> bool {
-        let versions = (ctx.schema.version(), ctx.statistics.generation());
-        self.holds_under(versions, ctx.database.as_deref(), &ctx.settings.plan, in_transaction)
-    }
-
-    /// As [`PlanKey::holds`], for an execution that has no context: under this version of the schema and generation of the
-    /// statistics.
-    pub fn holds_under(
-        &self,
-        (schema_version, statistics): (i64, u64),
-        database: Option<&str>,
-        settings: &Arc<PlanSettings>,
-        in_transaction: bool,
-    ) -> bool {
-        self.schema_version == schema_version
-            && self.statistics == statistics
-            && self.in_transaction == in_transaction
-            // A session's settings are the same as long as it sets no variable.
-            && (Arc::ptr_eq(&self.settings, settings) || self.settings == *settings)
-            && self.database.as_deref() == database
-    }
-}
+use super::Request;
+use super::Session;
+use crate::plan_cache::CachedPlan;
+use rutile_error::{Error, Result};
+use rutile_executor::operator::scan::point_read::PointRead;
+use rutile_monitor::statements::Summary;
+use rutile_parser::Parsed;
+use rutile_parser::ast::PrepareSource;
+use rutile_parser::ast::{SetVar, Statement};
+use rutile_parser::parse_first;
+use rutile_parser::stack::DEEP;
+use rutile_parser::stack::apart;
+use rutile_planner::context::StatementTxn;
+use rutile_planner::context::{PlanSettings, StatementContext};
+use rutile_planner::plan::Schema;
+use rutile_planner::plan::{Plan, SchemaRef};
 
 /// One prepared statement.
 pub struct Prepared {
@@ -82,24 +45,6 @@ pub struct Prepared {
     pub summary: Arc<Summary>,
     /// The plan of the last execution.
     pub plan: Option<CachedPlan>,
-}
-
-/// A plan kept for the next execution.
-pub struct CachedPlan {
-    /// What it was made under.
-    pub key: PlanKey,
-    /// The plan.
-    pub plan: Arc<Plan>,
-    /// Its short path, if it has one.
-    pub point: Option<Arc<PointRead>>,
-}
-
-impl CachedPlan {
-    /// Of a plan made now.
-    pub fn new(plan: &Arc<Plan>, ctx: &StatementContext, in_transaction: bool) -> CachedPlan {
-        let point = PointRead::of(plan).map(Arc::new);
-        CachedPlan { key: PlanKey::of(ctx, in_transaction), plan: Arc::clone(plan), point }
-    }
 }
 
 /// The prepared statements of a session.
@@ -194,4 +139,111 @@ pub fn is_preparable(statement: &Statement) -> bool {
             | Statement::LoadData(_)
             | Statement::Nothing
     )
+}
+
+/// The most `?` one statement has: the protocol counts them in 16 bits.
+const PARAMS_MAX: usize = 65_535;
+
+impl Session {
+    /// Parses a text that must be one statement.
+    pub fn parse_one(&self, text: &[u8]) -> Result<Parsed> {
+        let parsed = parse_first(text, self.settings().parse)?;
+        if parsed.end < text.len() {
+            let near = String::from_utf8_lossy(&text[parsed.end..]).chars().take(80).collect();
+            let line = memchr::memchr_iter(b'\n', &text[..parsed.end]).count() + 1;
+            return Err(Error::Parse { near, line });
+        }
+        Ok(parsed)
+    }
+
+    /// Prepares a text; answers the statement's number.
+    pub async fn prepare(&mut self, text: Bytes) -> Result<u32> {
+        self.clear_warnings();
+        let mut prepared = self.make_prepared(text.clone());
+        if let Err(error) = &prepared
+            && self.may_be_known_elsewhere(error).await
+        {
+            prepared = self.make_prepared(text);
+        }
+        let prepared = prepared?;
+        self.count_prepared()?;
+        Ok(self.prepared.add(prepared))
+    }
+
+    /// Forgets a prepared statement, if there is one of this number.
+    pub fn close_prepared(&mut self, id: u32) {
+        if self.prepared.remove(id) {
+            self.instance.counters.prepared.fetch_sub(1, Ordering::Relaxed);
+        }
+    }
+
+    fn count_prepared(&self) -> Result<()> {
+        let max = match self.instance.globals().get("max_prepared_stmt_count") {
+            Some(value) => value.as_u64(),
+            None => 16_382,
+        };
+        if self.instance.counters.prepared.fetch_add(1, Ordering::Relaxed) >= max {
+            self.instance.counters.prepared.fetch_sub(1, Ordering::Relaxed);
+            return Err(Error::TooManyPrepared { max });
+        }
+        Ok(())
+    }
+
+    fn make_prepared(&self, text: Bytes) -> Result<Prepared> {
+        let parsed = self.parse_one(&text)?;
+        if !is_preparable(&parsed.statement) {
+            return Err(Error::NotPreparable);
+        }
+        if parsed.params > PARAMS_MAX {
+            return Err(Error::TooManyPlaceholders);
+        }
+        let columns = match parsed.depth > DEEP {
+            false => self.columns_of(&parsed.statement, parsed.params)?,
+            true => apart(|| self.columns_of(&parsed.statement, parsed.params))?,
+        };
+        for Warning { level, code, message } in parsed.warnings {
+            self.warnings.push(level, code, message);
+        }
+        let statement = Arc::new(parsed.statement);
+        let (params, depth, set_vars) = (parsed.params, parsed.depth, parsed.set_vars);
+        let statements = &self.instance.statements;
+        let summary = statements.summary(&text, self.settings().parse, self.database.as_deref());
+        Ok(Prepared { statement, text, params, depth, set_vars, columns, summary, plan: None })
+    }
+
+    /// The result columns, as far as they are known without values. What cannot be resolved is refused now, as MySQL does.
+    fn columns_of(&self, statement: &Statement, params: usize) -> Result<SchemaRef> {
+        let planned = matches!(
+            statement,
+            Statement::Query(_) | Statement::Insert(_) | Statement::Update(_) | Statement::Delete(_)
+        );
+        if !planned {
+            return Ok(Schema::empty());
+        }
+        let txn = StatementTxn::autocommit(self.client.clone(), TxnMode::Optimistic, true);
+        let ctx = self.context(txn, &Request::default(), false, CancellationToken::new());
+        let into = matches!(statement, Statement::Query(query) if query.into.is_some());
+        match super::planning::plan(statement, params, &ctx) {
+            Ok(_) if into => Ok(Schema::empty()),
+            Ok(plan) => Ok(plan.schema()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// `PREPARE name FROM 'text' | @var`
+    pub(super) fn prepare_named(&mut self, name: &str, source: &PrepareSource) -> Result<()> {
+        let text = match source {
+            PrepareSource::Text(text) => Bytes::copy_from_slice(text),
+            PrepareSource::UserVar(variable) => match self.user_vars.get(variable) {
+                Some((datum, _)) => Bytes::from(datum.as_bytes().unwrap_or_default().to_vec()),
+                None => Bytes::from_static(b"NULL"),
+            },
+        };
+        let prepared = self.make_prepared(text)?;
+        self.count_prepared()?;
+        if self.prepared.add_named(name, prepared) {
+            self.instance.counters.prepared.fetch_sub(1, Ordering::Relaxed);
+        }
+        Ok(())
+    }
 }

@@ -3,9 +3,9 @@
 use rutile_expr::types::Collation;
 
 use super::result::ResultSet;
-use crate::catalog::binding::Binding;
-use crate::catalog::system_tables::{s, time_of};
-use crate::context::StatementContext;
+use rutile_catalog::model::binding::Binding;
+use rutile_executor::system_tables::{s, time_of};
+use rutile_planner::context::StatementContext;
 
 const TITLES: &str = "Original_sql:text Bind_sql:text Default_db:64 Status:16 Create_time Update_time Charset:64 Collation:64 Source:16 \
                       Sql_digest:64";

@@ -4,12 +4,13 @@ use rutile_expr::types::Datum;
 
 use super::result::ResultSet;
 use super::table_of;
-use crate::Result;
-use crate::binder::{self, BindContext};
-use crate::catalog::describe;
-use crate::catalog::system_tables::{column_privileges, os, s, u};
-use crate::context::StatementContext;
-use crate::parser::ast::ObjectName;
+use rutile_catalog::display::describe;
+use rutile_error::Result;
+use rutile_executor::system_tables::{column_privileges, os, s, u};
+use rutile_parser::ast::ObjectName;
+use rutile_planner::binder;
+use rutile_planner::binder::BindContext;
+use rutile_planner::context::StatementContext;
 
 /// The columns of a table.
 pub fn columns(name: &ObjectName, full: bool, ctx: &StatementContext) -> Result<ResultSet> {

@@ -4,12 +4,12 @@ use rutile_client::Timestamp;
 use rutile_expr::types::{Datum, FieldType};
 
 use super::result::ResultSet;
-use crate::Result;
-use crate::catalog::job::{Advance, Job, JobProgress};
-use crate::catalog::meta;
-use crate::catalog::model::SchemaState;
-use crate::catalog::system_tables::{os, s, time_of, u};
-use crate::context::StatementContext;
+use rutile_catalog::meta;
+use rutile_catalog::model::SchemaState;
+use rutile_catalog::model::job::{Advance, Job, JobProgress};
+use rutile_error::Result;
+use rutile_executor::system_tables::{os, s, time_of, u};
+use rutile_planner::context::StatementContext;
 
 /// So many jobs that are over are shown, if no number is asked for.
 const OVER_SHOWN: u64 = 10;

@@ -9,9 +9,9 @@ mod statistics;
 mod tables;
 pub mod tasks;
 
-use crate::context::{Output, StatementContext, VariableScope};
-use crate::parser::ast::{ObjectName, ShowFilter, ShowWhat, Statement, VarScope};
-use crate::{Error, Result};
+use rutile_error::{Error, Result};
+use rutile_parser::ast::{ObjectName, ShowFilter, ShowWhat, Statement, VarScope};
+use rutile_planner::context::{Output, StatementContext, VariableScope};
 
 use result::ResultSet;
 
@@ -150,7 +150,7 @@ fn database_of(name: Option<&String>, ctx: &StatementContext) -> Result<String> 
 fn table_of<'a>(
     name: &ObjectName,
     ctx: &'a StatementContext,
-) -> Result<(&'a crate::catalog::model::DatabaseEntry, &'a std::sync::Arc<crate::catalog::model::TableInfo>)>
+) -> Result<(&'a rutile_catalog::model::DatabaseEntry, &'a std::sync::Arc<rutile_catalog::model::TableInfo>)>
 {
     let database = database_of(name.schema.as_ref(), ctx)?;
     let missing = || Error::NoSuchTable { db: database.clone(), table: name.name.clone() };

@@ -5,15 +5,17 @@ use std::sync::Arc;
 use arrow::compute::filter_record_batch;
 use rutile_expr::types::{Datum, FieldType, MysqlType};
 
-use crate::binder::{self, BindContext};
-use crate::catalog::model::{
+use rutile_catalog::model::{
     ColumnDefault, ColumnId, ColumnInfo, HandleKind, IndexId, SchemaState, TableId, TableInfo, TableKind,
 };
-use crate::catalog::system_tables::{batch, text};
-use crate::context::{Output, Rows, StatementContext};
-use crate::parser::ast::{ColumnName, Expr, Literal, ShowFilter};
-use crate::plan::schema::{OutputColumn, Schema};
-use crate::{Error, Result};
+use rutile_catalog::system_schema::text;
+use rutile_error::{Error, Result};
+use rutile_executor::system_tables::batch;
+use rutile_parser::ast::{ColumnName, Expr, Literal, ShowFilter};
+use rutile_planner::binder;
+use rutile_planner::binder::BindContext;
+use rutile_planner::context::{Output, Rows, StatementContext};
+use rutile_planner::plan::schema::{OutputColumn, Schema};
 
 /// Characters of a text column whose length is not otherwise known.
 const TEXT_LENGTH: u32 = 1024;

@@ -4,11 +4,12 @@ use rutile_expr::context::Level;
 use rutile_expr::types::{Datum, FieldType};
 
 use super::result::ResultSet;
-use crate::catalog::system_tables::{os, s, server, text, u};
-use crate::context::StatementContext;
-use crate::parser::ast::{Account, ShowWhat};
-use crate::privilege::{Access, AccountName, Privileges};
-use crate::{Error, Result};
+use rutile_catalog::privilege::{Access, AccountName, Privileges};
+use rutile_catalog::system_schema::text;
+use rutile_error::{Error, Result};
+use rutile_executor::system_tables::{os, s, server, u};
+use rutile_parser::ast::{Account, ShowWhat};
+use rutile_planner::context::StatementContext;
 
 /// Characters of a statement in SHOW PROCESSLIST without FULL.
 const INFO_LENGTH_MAX: usize = 100;

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use rutile_expr::types::{Datum, FieldType};
 
 use super::result::ResultSet;
-use crate::catalog::model::{TableInfo, TableKind};
-use crate::catalog::system_tables::{s, time_of, u};
-use crate::context::StatementContext;
-use crate::statistics::TableStats;
+use rutile_catalog::model::{TableInfo, TableKind};
+use rutile_catalog::statistics::TableStats;
+use rutile_executor::system_tables::{s, time_of, u};
+use rutile_planner::context::StatementContext;
 
 /// The stored tables that the account sees, with what is known of them.
 fn tables(ctx: &StatementContext) -> Vec<(String, Arc<TableInfo>, Arc<TableStats>)> {

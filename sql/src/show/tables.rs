@@ -7,13 +7,16 @@ use rutile_expr::types::{Datum, FieldType};
 
 use super::result::ResultSet;
 use super::table_of;
-use crate::binder::{self, BindContext};
-use crate::catalog::model::{TableInfo, TableKind};
-use crate::catalog::system_tables::{s, text, time_of, u};
-use crate::catalog::{describe, show_create, system_tables};
-use crate::context::StatementContext;
-use crate::parser::ast::ObjectName;
-use crate::{Error, Result};
+use rutile_catalog::display::{describe, show_create};
+use rutile_catalog::model::{TableInfo, TableKind};
+use rutile_catalog::system_schema::text;
+use rutile_error::{Error, Result};
+use rutile_executor::system_tables;
+use rutile_executor::system_tables::{s, time_of, u};
+use rutile_parser::ast::ObjectName;
+use rutile_planner::binder;
+use rutile_planner::binder::BindContext;
+use rutile_planner::context::StatementContext;
 
 /// A title that repeats the pattern after LIKE.
 fn title(base: String, pattern: Option<String>) -> String {

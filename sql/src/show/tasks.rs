@@ -6,12 +6,12 @@ use rutile_client::Timestamp;
 use rutile_expr::types::Datum;
 
 use super::result::ResultSet;
-use crate::Result;
 use crate::backup::log::Log;
 use crate::backup::{Done, utc};
-use crate::catalog::system_tables::{os, s, u};
-use crate::catalog::task::Task;
-use crate::context::{Output, StatementContext};
+use rutile_catalog::meta::task::Task;
+use rutile_error::Result;
+use rutile_executor::system_tables::{os, s, u};
+use rutile_planner::context::{Output, StatementContext};
 
 /// Continuous backups, then those of a kind that run, and the last ones.
 pub(super) async fn tasks(kind: &str, ctx: &StatementContext) -> Result<ResultSet> {

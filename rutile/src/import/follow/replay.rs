@@ -9,10 +9,11 @@ use mysql_async::binlog::events::{Event, EventData, QueryEvent, RowsEventData, S
 use mysql_async::prelude::Queryable;
 use mysql_async::{BinlogStream, Conn};
 use rutile_expr::types::Collation;
-use rutile_sql::monitor::secrets;
-use rutile_sql::parser::ast::{ObjectName, Statement};
-use rutile_sql::parser::lexer::{Lexer, Tok};
-use rutile_sql::parser::{ParseOptions, parse_one};
+use rutile_monitor::secrets;
+use rutile_parser::ParseOptions;
+use rutile_parser::ast::{ObjectName, Statement};
+use rutile_parser::lexer::{Lexer, Tok};
+use rutile_parser::parse_one;
 use tokio::time::{Instant, timeout_at};
 
 use super::Move;

@@ -1,6 +1,6 @@
 //! Values of rows, as PostgreSQL and SQLite write them, and as MySQL reads them.
 
-use rutile_sql::parser::lexer::unescape;
+use rutile_parser::lexer::unescape;
 
 /// A value of a row.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -11,10 +11,11 @@ use arrow::datatypes::{Decimal128Type, Float64Type, Int64Type, i256};
 
 use super::coercion::precision_of;
 use super::registry::{self, Entry};
-use crate::context::{EvalContext, SqlMode};
+use crate::context::EvalContext;
 use crate::error::{Error, Result};
-use crate::eval::Value;
+use crate::expr::eval::Value;
 use crate::expr::{Expr, Function, Scope};
+use crate::sql_mode::SqlMode;
 use crate::types::decimal::POW10;
 use crate::types::field_type::{DECIMAL_DIGITS_MAX, DECIMAL_SCALE_MAX, Family};
 use crate::types::{Collation, Datum, Decimal, FieldType};

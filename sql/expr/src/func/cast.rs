@@ -5,14 +5,16 @@ use std::sync::Arc;
 use arrow::array::{Array, ArrayRef, Decimal128Array, Float64Array, Int64Array, UInt64Array};
 
 use super::registry::{Arg, Entry, ret};
-use crate::context::{EvalContext, SqlMode};
+use crate::context::EvalContext;
+use crate::convert;
 use crate::error::{Error, Result};
-use crate::eval::Value;
+use crate::expr::eval::Value;
 use crate::expr::{Expr, Function, Scope};
+use crate::sql_mode::SqlMode;
 use crate::types::decimal::POW10;
 use crate::types::field_type::{Family, LENGTH_UNSPECIFIED};
-use crate::types::time_parse::DateRules;
-use crate::types::{Charset, Collation, Datum, FieldType, MysqlType, Time, convert};
+use crate::types::time::parse::DateRules;
+use crate::types::{Charset, Collation, Datum, FieldType, MysqlType, Time};
 
 /// CAST to the call's type.
 pub static CAST: Function = Function::strict("cast", cast_whole).vectorized(cast_vector);

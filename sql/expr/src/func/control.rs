@@ -7,10 +7,11 @@ use arrow::record_batch::RecordBatch;
 use super::coercion::common_type;
 use super::registry::{self, Entry, MANY};
 use crate::context::EvalContext;
+use crate::convert;
 use crate::error::{Error, Result};
-use crate::eval::{Input, Value, truth_of};
+use crate::expr::eval::{Input, Value, truth_of};
 use crate::expr::{Expr, Function, Scope};
-use crate::types::{Datum, FieldType, convert};
+use crate::types::{Datum, FieldType};
 
 /// This family's functions.
 pub static ENTRIES: &[Entry] = &[
@@ -88,30 +89,6 @@ fn resolve_nullif(ctx: &EvalContext, entry: &'static Entry, args: Vec<Expr>) -> 
     let collation = field_type.collation;
     let condition = registry::resolve(ctx, "=", vec![a.clone(), b])?;
     Ok(entry.call(vec![condition, Expr::null(), a], field_type, collation))
-}
-
-/// Can evaluation neither fail nor warn, so that it may run for rows that do not need it?
-pub(crate) fn is_total(expr: &Expr) -> bool {
-    let Expr::Call(call) = expr else { return true };
-    let harmless = matches!(
-        call.func.name,
-        "=" | "<=>"
-            | "<>"
-            | "<"
-            | "<="
-            | ">"
-            | ">="
-            | "is_null"
-            | "between"
-            | "in"
-            | "like"
-            | "not"
-            | "and"
-            | "or"
-    );
-    let numbers = |e: &Expr| e.field_type().is_numeric() || e.field_type().is_temporal();
-    let tests_truth = matches!(call.func.name, "not" | "and" | "or");
-    harmless && call.args.iter().all(|arg| is_total(arg) && (!tests_truth || numbers(arg)))
 }
 
 /// The rows of a batch that are selected.

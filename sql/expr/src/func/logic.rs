@@ -5,12 +5,14 @@ use std::sync::Arc;
 use arrow::array::{Array, BooleanArray, Int64Array};
 use arrow::compute;
 
-use super::control::{filter_input, is_total, scatter};
+use super::control::{filter_input, scatter};
 use super::registry::{Arg, Entry, ret};
+use crate::convert;
 use crate::error::Result;
-use crate::eval::{Input, Value, ints_of, truth_of};
+use crate::expr::eval::{Input, Value, ints_of, truth_of};
+use crate::expr::is_total;
 use crate::expr::{Function, Scope};
-use crate::types::{Datum, convert};
+use crate::types::Datum;
 
 /// This family's functions.
 pub static ENTRIES: &[Entry] = &[

@@ -6,7 +6,7 @@ use super::registry::{self, Arg, Entry, ret};
 use super::string::int;
 use crate::context::EvalContext;
 use crate::error::{Error, Result};
-use crate::eval::{Input, Value};
+use crate::expr::eval::{Input, Value};
 use crate::expr::{Expr, Function, Scope, Volatility};
 use crate::types::field_type::Family;
 use crate::types::{Collation, Datum, Decimal, FieldType, number};

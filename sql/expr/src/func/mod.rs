@@ -1,42 +1,21 @@
 //! The built-in functions, one file per family.
 
-mod aes;
 pub mod agg;
 pub mod arith;
 pub mod bits;
 pub mod cast;
 pub mod coercion;
 pub mod compare;
-pub mod compare_types;
-mod compress;
 pub mod control;
-pub mod encode;
-mod gtid;
-pub mod hash;
-pub mod info;
+pub mod crypto;
 pub mod json;
-mod json_change;
-mod json_schema;
-pub mod json_value;
-pub mod key_set;
-pub mod like;
-mod locks;
 pub mod logic;
 pub mod math;
 pub mod regexp;
-mod regexp_set;
-mod regexp_syntax;
 pub mod registry;
-mod server;
 pub mod string;
+pub mod system;
 pub mod time;
-pub mod time_arith;
-pub mod time_format;
-pub mod time_unit;
-mod units;
 mod vector;
-mod weight_string;
 pub mod window;
 mod xml;
-
-pub(crate) use control::is_total;

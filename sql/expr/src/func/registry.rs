@@ -103,34 +103,34 @@ impl Entry {
 /// Every family's table.
 fn tables() -> Vec<&'static [Entry]> {
     vec![
-        super::aes::ENTRIES,
+        super::crypto::aes::ENTRIES,
         super::arith::ENTRIES,
         super::bits::ENTRIES,
         super::cast::ENTRIES,
         super::compare::ENTRIES,
-        super::compress::ENTRIES,
+        super::crypto::compress::ENTRIES,
         super::control::ENTRIES,
-        super::encode::ENTRIES,
-        super::gtid::ENTRIES,
-        super::hash::ENTRIES,
-        super::info::ENTRIES,
+        super::string::encode::ENTRIES,
+        super::system::gtid::ENTRIES,
+        super::crypto::hash::ENTRIES,
+        super::system::info::ENTRIES,
         super::json::ENTRIES,
-        super::json_change::ENTRIES,
-        super::json_schema::ENTRIES,
-        super::json_value::ENTRIES,
-        super::like::ENTRIES,
+        super::json::modify::ENTRIES,
+        super::json::schema::ENTRIES,
+        super::json::value::ENTRIES,
+        super::string::like::ENTRIES,
         super::logic::ENTRIES,
-        super::locks::ENTRIES,
+        super::system::locks::ENTRIES,
         super::math::ENTRIES,
         super::regexp::ENTRIES,
-        super::server::ENTRIES,
+        super::system::server::ENTRIES,
         super::string::ENTRIES,
         super::time::ENTRIES,
-        super::time_arith::ENTRIES,
-        super::time_format::ENTRIES,
-        super::units::ENTRIES,
+        super::time::arith::ENTRIES,
+        super::time::format::ENTRIES,
+        super::system::units::ENTRIES,
         super::vector::ENTRIES,
-        super::weight_string::ENTRIES,
+        super::string::weight_string::ENTRIES,
         super::xml::ENTRIES,
     ]
 }
@@ -197,8 +197,14 @@ pub fn lookup(name: &str) -> Option<&'static Entry> {
 #[must_use]
 pub fn function(name: &str) -> Option<&'static Function> {
     use super::cast::{CAST, COLLATE, CONVERT, FUZZY_TIME};
-    let unlisted =
-        [&super::compare::SORT_KEY, &super::key_set::IN_KEY_SET, &CAST, &CONVERT, &FUZZY_TIME, &COLLATE];
+    let unlisted = [
+        &super::compare::SORT_KEY,
+        &super::compare::runtime_filter::IN_KEY_SET,
+        &CAST,
+        &CONVERT,
+        &FUZZY_TIME,
+        &COLLATE,
+    ];
     let listed = || index().get(name).map(|entry| &entry.function).filter(|f| f.name == name);
     unlisted.into_iter().find(|f| f.name == name).or_else(listed)
 }

@@ -1,7 +1,7 @@
 //! Grouping that does not hash every row. The accumulators are those of DataFusion's operator, and so are the states.
 //!
 //! - Stream aggregation: rows come in the order of their keys, so that a group is complete when the next one begins.
-//! - Partial groups of coded batches ([`crate::coded`]): rows with the same codes are one group, for which one of them is hashed.
+//! - Partial groups of coded batches ([`crate::expr::dictionary`]): rows with the same codes are one group, for which one of them is hashed.
 
 use std::sync::Arc;
 
@@ -17,12 +17,13 @@ use datafusion_physical_plan::aggregates::order::GroupOrdering;
 use futures::{StreamExt, TryStreamExt};
 
 use super::aggregate::{Computed, Grouping, Stage};
-use super::pipeline::Batches;
+use crate::batch;
 use crate::error::Result;
 use crate::expr::Expr;
+use crate::expr::dictionary;
 use crate::memory::Reservation;
 use crate::operator::BATCH_ROWS_MAX;
-use crate::{batch, coded};
+use crate::operator::Batches;
 
 /// Combinations of codes that get a place in a table.
 const COMBINATIONS_MAX: usize = 4096;
@@ -228,7 +229,7 @@ impl Grouper for Hashed {
     fn add(&mut self, rows: &RecordBatch) -> Result<Option<RecordBatch>> {
         let mut numbers = Vec::new();
         if let Some((firsts, mut like)) = self.combinations(rows) {
-            let firsts = coded::select(rows, &firsts, &self.of_firsts)?;
+            let firsts = dictionary::select(rows, &firsts, &self.of_firsts)?;
             self.known.intern(&self.groups.keys(&firsts)?, &mut numbers)?;
             like.iter_mut().for_each(|first| *first = numbers[*first]);
             self.groups.add((rows, &like), (&firsts, &numbers), self.known.len())?;

@@ -15,16 +15,15 @@ use rand::Rng as _;
 
 use super::Step;
 use super::aggregate::{Grouping, Stage};
+use crate::batch;
 use crate::context::EvalContext;
 use crate::error::Result;
 use crate::expr::Expr;
+use crate::expr::dictionary;
 use crate::func::registry;
 use crate::operator;
+use crate::operator::Batches;
 use crate::physical::PhysicalExpression;
-use crate::{batch, coded};
-
-/// Rows on their way.
-pub type Batches = BoxStream<'static, DfResult<RecordBatch>>;
 
 /// The schema of computed columns.
 #[must_use]
@@ -45,7 +44,7 @@ pub fn run(
 ) -> Result<(Batches, SchemaRef)> {
     if steps.first().and_then(Step::needs).is_none() {
         let schema = Arc::clone(&schema);
-        rows = rows.map(move |rows| Ok(coded::plain(&rows?, &schema)?)).boxed();
+        rows = rows.map(move |rows| Ok(dictionary::plain(&rows?, &schema)?)).boxed();
     }
     for step in steps {
         (rows, schema) = add(step, rows, schema, ctx, task)?;
@@ -88,7 +87,7 @@ fn add(
             let schema = Arc::new(schema.project(&needed)?);
             let grouping = Grouping::new(&[], &calls, &schema, &ctx)?;
             let plain = Arc::clone(&schema);
-            let rows = rows.map(move |rows| Ok(coded::plain(&rows?.project(&needed)?, &plain)?)).boxed();
+            let rows = rows.map(move |rows| Ok(dictionary::plain(&rows?.project(&needed)?, &plain)?)).boxed();
             let operator = grouping.operator(Stage::Partial, operator::input(rows, schema))?;
             let schema = operator.schema();
             (operator.execute(0, Arc::clone(task))?.boxed(), schema)

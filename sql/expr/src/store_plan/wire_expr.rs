@@ -8,10 +8,11 @@ use rutile_proto::copr::datum::Value as WireValue;
 use rutile_proto::copr::node::Node;
 
 use super::DEPTH_MAX;
-use crate::context::{EvalContext, OnBadValue, SqlMode};
+use crate::context::{EvalContext, OnBadValue};
 use crate::error::{Error, Result};
 use crate::expr::{Call, Expr};
 use crate::func::registry;
+use crate::sql_mode::SqlMode;
 use crate::types::{Collation, Datum, Decimal, Duration, FieldType, MysqlType, Time, TimeZone};
 
 const UNSIGNED: u32 = 1;

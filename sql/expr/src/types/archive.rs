@@ -1,6 +1,6 @@
 //! Small tables in one file: a list of `length of the name | name | length of the table (4 bytes, little-endian) | table`.
 
-use super::uca::varint;
+use super::collation::uca::varint;
 
 /// Reads a table from its beginning.
 pub struct Reader {

@@ -1,8 +1,8 @@
 //! One owned value. Its [`FieldType`] travels beside it: the datum alone does not know its collation, scale or fsp.
 
 use super::decimal::Decimal;
-use super::duration::Duration;
 use super::time::Time;
+use super::time::duration::Duration;
 
 /// A value. The variants are those of the Arrow representation: every signed integer is `Int`; unsigned integers, YEAR, BIT,
 /// ENUM (index) and SET (bits) are `UInt`; FLOAT and DOUBLE are `Double`; DATE, DATETIME and TIMESTAMP are `Time`; TIME is `Duration`;

@@ -47,7 +47,7 @@ pub fn to_text(value: &Datum, field_type: &FieldType) -> String {
         }
         Datum::Decimal(v) => v.to_string(),
         Datum::String(v) => v.clone(),
-        Datum::Bytes(v) if field_type.tp == MysqlType::Json => crate::json::to_string(v),
+        Datum::Bytes(v) if field_type.tp == MysqlType::Json => crate::types::json::to_string(v),
         Datum::Bytes(v) => String::from_utf8_lossy(v).into_owned(),
         Datum::Time(v) if field_type.tp == MysqlType::Date => v.format_date(),
         Datum::Time(v) => v.format_datetime(field_type.fsp()),

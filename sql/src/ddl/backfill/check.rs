@@ -10,12 +10,12 @@ use rutile_client::{Client, KeyRange, LockOptions, ReadView, ScanOptions, Snapsh
 use rutile_expr::EvalContext;
 
 use super::Unsettled;
-use crate::catalog::model::{IndexInfo, TableInfo};
-use crate::context::StatementContext;
-use crate::statistics::sample;
-use crate::table::array_key::Seen;
-use crate::table::{Handle, index, row};
-use crate::{Error, Result};
+use rutile_catalog::model::{IndexInfo, TableInfo};
+use rutile_catalog::statistics::sample;
+use rutile_catalog::table::array_key::Seen;
+use rutile_catalog::table::{Handle, index, row};
+use rutile_error::{Error, Result};
+use rutile_planner::context::StatementContext;
 
 /// Keys looked at at a time.
 const PARALLEL: usize = 16;

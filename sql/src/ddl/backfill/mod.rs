@@ -28,16 +28,17 @@ use rutile_expr::Reservation;
 
 use self::pieces::Pieces;
 use self::scan::{COMMON_LEN, Entries};
-use crate::bulk::files::{self, Taken};
-use crate::bulk::sort::{Chunk, Merge, Sorted};
-use crate::bulk::{MEMORY_BYTES_MAX, Pace, blocking, spill};
-use crate::catalog::job::{Filled, JobId};
-use crate::catalog::model::{IndexId, IndexInfo, TableInfo};
-use crate::context::StatementContext;
 use crate::ddl::job::progress::Progress;
-use crate::statistics::sample;
-use crate::table::{index, row};
-use crate::{Error, Result};
+use rutile_catalog::model::job::{Filled, JobId};
+use rutile_catalog::model::{IndexId, IndexInfo, TableInfo};
+use rutile_catalog::statistics::sample;
+use rutile_catalog::table::{index, row};
+use rutile_error::{Error, Result};
+use rutile_executor::bulk::files;
+use rutile_executor::bulk::files::Taken;
+use rutile_executor::bulk::sort::{Chunk, Merge, Sorted};
+use rutile_executor::bulk::{MEMORY_BYTES_MAX, Pace, blocking, spill};
+use rutile_planner::context::StatementContext;
 
 /// Tables with fewer rows are filled in by transactions.
 const ROWS_MIN: usize = 2048;

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use rutile_client::{Client, KeyRange};
 
-use crate::Result;
 use crate::ddl::job::progress::Progress;
+use rutile_error::Result;
 
 /// Regions of the first piece: most tables have fewer.
 const REGIONS: usize = 16;

@@ -11,13 +11,14 @@ use bytes::Bytes;
 use rutile_client::{KeyRange, KvPair, LockOptions, ScanOptions, TxnMode, TxnOptions};
 use rutile_expr::types::Datum;
 
-use crate::catalog::model::{IndexId, IndexInfo, TableInfo};
-use crate::context::StatementContext;
 use crate::ddl::job::progress::Progress;
-use crate::table::array_key::Seen;
-use crate::table::index::{self, Entry};
-use crate::table::row;
-use crate::{Error, Result};
+use rutile_catalog::model::{IndexId, IndexInfo, TableInfo};
+use rutile_catalog::table::array_key::Seen;
+use rutile_catalog::table::index;
+use rutile_catalog::table::index::Entry;
+use rutile_catalog::table::row;
+use rutile_error::{Error, Result};
+use rutile_planner::context::StatementContext;
 
 /// Rows per transaction.
 const BATCH_ROWS: usize = 256;

@@ -14,13 +14,14 @@ use rutile_expr::store_plan::{StorePlan, wire};
 use rutile_expr::types::{Datum, FieldType, TimeZone};
 use rutile_proto::copr;
 
-use crate::bulk::sort::{Chunk, ChunkBuilder};
-use crate::catalog::model::{HandleKind, IndexInfo, TableInfo};
-use crate::plan::logical::row_key_type;
-use crate::table::array_key::Seen;
-use crate::table::constraint::{origin_default, to_storage};
-use crate::table::{Handle, index, row};
-use crate::{Error, Result};
+use rutile_catalog::model::timestamp::to_storage;
+use rutile_catalog::model::{HandleKind, IndexInfo, TableInfo};
+use rutile_catalog::table::array_key::Seen;
+use rutile_catalog::table::constraint::origin_default;
+use rutile_catalog::table::{Handle, index, row};
+use rutile_error::{Error, Result};
+use rutile_executor::bulk::sort::{Chunk, ChunkBuilder};
+use rutile_planner::plan::logical::row_key_type;
 
 /// Bytes that all entries of one index begin with.
 pub const COMMON_LEN: usize = PREFIX_LEN + 8;

@@ -11,13 +11,14 @@ use rutile_client::{Client, KeyRange, Timestamp, TxnOptions};
 use tokio::task::JoinHandle;
 
 use super::{Filling, indexes_of};
-use crate::catalog::Catalog;
-use crate::catalog::job::{Filled, JobId, Share, Shares};
-use crate::catalog::meta::{self, Meta};
-use crate::contained::contained;
 use crate::ddl::job::context::Host;
 use crate::ddl::job::progress::{Halt, Progress};
-use crate::{Error, Result};
+use rutile_catalog::Catalog;
+use rutile_catalog::meta;
+use rutile_catalog::meta::Meta;
+use rutile_catalog::model::job::{Filled, JobId, Share, Shares};
+use rutile_error::panic::contained;
+use rutile_error::{Error, Result};
 
 /// Fewer regions are done before another server has heard of them.
 const REGIONS_MIN: usize = 2;

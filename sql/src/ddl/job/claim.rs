@@ -5,9 +5,10 @@ use std::time::Duration;
 use rutile_client::{Client, LockOptions, Timestamp, Transaction, TxnMode, TxnOptions};
 
 use super::progress::Progress;
-use crate::catalog::job::{Job, JobId};
-use crate::catalog::meta::{self, Meta};
-use crate::{Error, Result};
+use rutile_catalog::meta;
+use rutile_catalog::meta::Meta;
+use rutile_catalog::model::job::{Job, JobId};
+use rutile_error::{Error, Result};
 
 /// For so long the versions that a job needs are kept when its server is gone.
 const KEPT: Duration = Duration::from_secs(600);

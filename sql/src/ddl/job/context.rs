@@ -9,15 +9,15 @@ use rutile_expr::types::{Collation, Datum, FieldType, Locale, TimeZone};
 use rutile_expr::{Budget, EvalContext, Memory, SqlMode};
 
 use super::progress::Progress;
-use crate::catalog::Catalog;
-use crate::catalog::job::JobSettings;
-use crate::catalog::temporary::TemporaryTables;
-use crate::context::{
+use rutile_catalog::Catalog;
+use rutile_catalog::model::job::JobSettings;
+use rutile_catalog::privilege::{Access, AccountName};
+use rutile_catalog::statistics::Statistics;
+use rutile_catalog::temporary::TemporaryTables;
+use rutile_error::{Error, Result};
+use rutile_planner::context::{
     Effects, Environment, PlanSettings, Process, Settings, StatementContext, StatementTxn, VariableScope,
 };
-use crate::privilege::{Access, AccountName};
-use crate::statistics::Statistics;
-use crate::{Error, Result};
 
 /// What of a server jobs use.
 #[derive(Clone)]
@@ -26,25 +26,6 @@ pub struct Host {
     pub statistics: Arc<Statistics>,
     /// Of whoever asked for the job: each job has its own beside it.
     pub memory: Arc<Memory>,
-}
-
-impl JobSettings {
-    /// What a statement's session has set.
-    pub fn of(ctx: &StatementContext) -> JobSettings {
-        let plan = &ctx.settings.plan;
-        JobSettings {
-            sql_mode: ctx.eval.sql_mode.0,
-            time_zone: ctx.eval.time_zone.portable_name(),
-            now_micros: ctx.eval.now_micros,
-            collation: plan.collation.id(),
-            div_precision_increment: plan.div_precision_increment,
-            default_week_format: plan.default_week_format,
-            time_names: plan.time_names.name.to_owned(),
-            foreign_key_checks: ctx.settings.foreign_key_checks,
-            wait_ms: ctx.settings.table_wait_timeout_ms,
-            memory_quota_bytes: ctx.settings.memory_quota_bytes,
-        }
-    }
 }
 
 impl Host {
@@ -146,5 +127,22 @@ impl Environment for NoSession {
 
     fn client_is_gone(&self) -> bool {
         false
+    }
+}
+
+/// What a statement's session has set.
+pub fn job_settings(ctx: &StatementContext) -> JobSettings {
+    let plan = &ctx.settings.plan;
+    JobSettings {
+        sql_mode: ctx.eval.sql_mode.0,
+        time_zone: ctx.eval.time_zone.portable_name(),
+        now_micros: ctx.eval.now_micros,
+        collation: plan.collation.id(),
+        div_precision_increment: plan.div_precision_increment,
+        default_week_format: plan.default_week_format,
+        time_names: plan.time_names.name.to_owned(),
+        foreign_key_checks: ctx.settings.foreign_key_checks,
+        wait_ms: ctx.settings.table_wait_timeout_ms,
+        memory_quota_bytes: ctx.settings.memory_quota_bytes,
     }
 }

@@ -5,11 +5,12 @@ use std::sync::Arc;
 use rutile_client::{TxnMode, TxnOptions};
 
 use super::stages;
-use crate::catalog::Catalog;
-use crate::catalog::job::{Job, JobId, JobState, Stage, Wish, Work};
-use crate::catalog::meta::{self, Meta};
-use crate::parser::ast::JobVerb;
-use crate::{Error, Result};
+use rutile_catalog::Catalog;
+use rutile_catalog::meta;
+use rutile_catalog::meta::Meta;
+use rutile_catalog::model::job::{Job, JobId, JobState, Stage, Wish, Work};
+use rutile_error::{Error, Result};
+use rutile_parser::ast::JobVerb;
 
 /// Asks something of jobs: of all of them or, if that is not possible, of none.
 pub async fn ask(verb: JobVerb, ids: &[u64], catalog: &Catalog) -> Result<()> {

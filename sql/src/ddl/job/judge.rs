@@ -3,11 +3,11 @@
 use rutile_client::{ScanOptions, Snapshot};
 
 use super::progress::Progress;
-use crate::catalog::model::{InfoSchema, TableId};
-use crate::context::StatementContext;
-use crate::table::foreign_key::{Parent, ParentKey, no_parent};
-use crate::table::{Row, row};
-use crate::{Error, Result};
+use rutile_catalog::model::{InfoSchema, TableId};
+use rutile_catalog::table::foreign_key::{Parent, ParentKey, no_parent};
+use rutile_catalog::table::{Row, row};
+use rutile_error::{Error, Result};
+use rutile_planner::context::StatementContext;
 
 /// Fails if a row refers to nothing; answers how many rows there are.
 pub async fn judge(

@@ -11,12 +11,13 @@ use super::context::Host;
 use super::progress::Progress;
 use super::run::Runner;
 use super::{queue, step};
-use crate::catalog::job::{Job, JobId, JobProgress, JobState, Stage};
-use crate::catalog::meta::{self, Meta};
-use crate::catalog::model::{Change, TableChange, TableId, TableInfo};
-use crate::contained::contained;
 use crate::ddl::backfill::shares::Helper;
-use crate::{Error, Result};
+use rutile_catalog::meta;
+use rutile_catalog::meta::Meta;
+use rutile_catalog::model::job::{Job, JobId, JobProgress, JobState, Stage};
+use rutile_catalog::model::{Change, TableChange, TableId, TableInfo};
+use rutile_error::panic::contained;
+use rutile_error::{Error, Result};
 
 /// How often a server looks for jobs that nobody has.
 const TICK: Duration = Duration::from_millis(250);

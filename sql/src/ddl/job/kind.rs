@@ -1,6 +1,6 @@
 //! What ADMIN SHOW DDL JOBS calls a change, in TiDB's words.
 
-use crate::parser::ast::{AlterAction, IndexKind, TableConstraint, TableOption};
+use rutile_parser::ast::{AlterAction, IndexKind, TableConstraint, TableOption};
 
 /// An ALTER TABLE: its only action, or that there are several.
 pub fn of_alter(actions: &[AlterAction]) -> &'static str {

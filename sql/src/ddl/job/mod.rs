@@ -25,15 +25,15 @@ use std::time::Duration;
 use rutile_client::{Client, ScanOptions, Timestamp};
 use rutile_expr::context::Level;
 
-use crate::catalog::Catalog;
-use crate::catalog::infoschema::{Ids, now_ms};
-use crate::catalog::job::{Job, JobId, JobSettings, JobState, Stage, Work};
-use crate::catalog::meta;
-use crate::catalog::model::{Change, InfoSchema, SchemaState, TableId, TableInfo};
-use crate::context::StatementContext;
-use crate::parser::ast::AlterAction;
-use crate::table::row;
-use crate::{Error, Result};
+use rutile_catalog::Catalog;
+use rutile_catalog::meta;
+use rutile_catalog::model::job::{Job, JobId, JobSettings, JobState, Stage, Work};
+use rutile_catalog::model::{Change, InfoSchema, SchemaState, TableId, TableInfo};
+use rutile_catalog::service::{Ids, now_ms};
+use rutile_catalog::table::row;
+use rutile_error::{Error, Result};
+use rutile_parser::ast::AlterAction;
+use rutile_planner::context::StatementContext;
 
 use super::alter::Altered;
 use context::Host;
@@ -108,7 +108,7 @@ pub fn begin(
         way: altered.way,
         stage: Stage::Begun,
         since: 0,
-        settings: JobSettings::of(ctx),
+        settings: context::job_settings(ctx),
         old: altered.old,
     };
     let mut job = queued.unwrap_or_else(|| record(kind::of_alter(actions), schema, ctx, catalog));

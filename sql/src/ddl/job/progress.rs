@@ -10,9 +10,9 @@ use rutile_expr::Stage;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-use crate::Result;
-use crate::catalog::job::{Anchor, JobProgress, Stage as JobStage};
-use crate::catalog::model::TableId;
+use rutile_catalog::model::TableId;
+use rutile_catalog::model::job::{Anchor, JobProgress, Stage as JobStage};
+use rutile_error::Result;
 
 /// How soon work that is held back learns of another limit.
 const LIMIT_LOOK: Duration = Duration::from_millis(100);

@@ -12,14 +12,14 @@ use tokio::task::JoinSet;
 
 use super::run::cancelled;
 use super::{kind, record};
-use crate::catalog::Catalog;
-use crate::catalog::infoschema::now_ms;
-use crate::catalog::job::{Job, JobError, JobState, Wish};
-use crate::catalog::meta;
-use crate::catalog::model::{Change, SchemaState, TableInfo};
-use crate::context::StatementContext;
-use crate::parser::ast::AlterAction;
-use crate::{Error, Result};
+use rutile_catalog::Catalog;
+use rutile_catalog::meta;
+use rutile_catalog::model::job::{Job, JobError, JobState, Wish};
+use rutile_catalog::model::{Change, SchemaState, TableInfo};
+use rutile_catalog::service::now_ms;
+use rutile_error::{Error, Result};
+use rutile_parser::ast::AlterAction;
+use rutile_planner::context::StatementContext;
 
 /// How often somebody's wish is looked for.
 const TICK: Duration = Duration::from_millis(250);

@@ -8,9 +8,9 @@ use rutile_client::Timestamp;
 use super::claim::Claim;
 use super::context::Host;
 use super::progress::{Halt, Progress};
-use crate::Result;
-use crate::catalog::job::{Job, Wish};
-use crate::catalog::meta;
+use rutile_catalog::meta;
+use rutile_catalog::model::job::{Job, Wish};
+use rutile_error::Result;
 
 /// How often somebody's wish is looked for.
 const TICK: Duration = Duration::from_millis(250);

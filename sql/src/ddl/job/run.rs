@@ -12,16 +12,19 @@ use super::context::Host;
 use super::progress::{Halt, Progress};
 use super::stages::{self, has_work};
 use super::{judge, report, step};
-use crate::catalog::infoschema::Ids;
-use crate::catalog::job::{Job, JobError, JobState, Stage, Way, Work};
-use crate::catalog::meta;
-use crate::catalog::model::{Change, InfoSchema};
-use crate::catalog::underway::OwnChange;
-use crate::contained::contained;
-use crate::ddl::copy::{self, Copier};
-use crate::ddl::copy_in_use::{self, Follower};
-use crate::ddl::{backfill, foreign_key};
-use crate::{Error, Result};
+use crate::ddl::backfill;
+use crate::ddl::definition::foreign_key;
+use crate::ddl::rebuild;
+use crate::ddl::rebuild::Copier;
+use crate::ddl::rebuild::online;
+use crate::ddl::rebuild::online::Follower;
+use rutile_catalog::meta;
+use rutile_catalog::model::job::{Job, JobError, JobState, Stage, Way, Work};
+use rutile_catalog::model::{Change, InfoSchema};
+use rutile_catalog::service::Ids;
+use rutile_catalog::service::active_changes::OwnChange;
+use rutile_error::panic::contained;
+use rutile_error::{Error, Result};
 
 /// How long a step that must be made and cannot waits for better times.
 const AGAIN_PAUSE: Duration = Duration::from_millis(500);
@@ -241,7 +244,7 @@ impl Runner {
             }
             Stage::Copying => {
                 let begun = self.progress.anchor().map(|anchor| anchor.into);
-                if begun != Some(copy_in_use::first_id(&work.old, &work.target)) {
+                if begun != Some(online::first_id(&work.old, &work.target)) {
                     self.copy_elsewhere().await?;
                 }
                 let work = self.work()?;
@@ -258,7 +261,7 @@ impl Runner {
                         self.copy_elsewhere().await?;
                         let work = self.work()?;
                         let copy = Copier::new(&work.old, &work.target, work.way, &ctx)?;
-                        copy::rows(copy, &ctx, &self.progress).await?
+                        rebuild::rows(copy, &ctx, &self.progress).await?
                     }
                 };
                 self.edit(|work| {

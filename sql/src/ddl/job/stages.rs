@@ -5,8 +5,8 @@
 
 use std::sync::Arc;
 
-use crate::catalog::job::{Stage, Work};
-use crate::catalog::model::{ColumnDefault, ColumnInfo, IndexInfo, SchemaState, TableInfo};
+use rutile_catalog::model::job::{Stage, Work};
+use rutile_catalog::model::{ColumnDefault, ColumnInfo, IndexInfo, SchemaState, TableInfo};
 
 /// The stages of a change that leaves rows where they are.
 const IN_PLACE: [Stage; 7] = [

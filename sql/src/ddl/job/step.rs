@@ -3,15 +3,16 @@
 
 use std::sync::Arc;
 
-use crate::catalog::infoschema::now_ms;
-use crate::catalog::job::{Job, JobState, Stage, Work};
-use crate::catalog::model::{
+use rutile_catalog::model::job::{Job, JobState, Stage, Work};
+use rutile_catalog::model::{
     Access, Change, DatabaseInfo, InfoSchema, SchemaState, TableChange, TableId, TableInfo,
 };
-use crate::{Error, Result};
+use rutile_catalog::service::now_ms;
+use rutile_error::{Error, Result};
 
 use super::stages::{self, definition, shows_target};
-use crate::ddl::foreign_key::{self, Place};
+use crate::ddl::definition::foreign_key;
+use crate::ddl::definition::foreign_key::Place;
 use crate::ddl::{rename, writable_database};
 
 /// What tells a job from other changes of its table.

@@ -8,22 +8,25 @@ use std::sync::Arc;
 use rutile_expr::types::Collation;
 
 use super::stages::{self, definition, has_work};
-use crate::binder::golden;
-use crate::catalog::job::{JobSettings, Stage, Work};
-use crate::catalog::model::{ColumnDefault, ColumnId, IndexId, TableId, TableInfo};
-use crate::catalog::usage::Usage;
-use crate::ddl::foreign_key::Place;
-use crate::ddl::{alter, create_table};
-use crate::parser::ast::Statement;
-use crate::parser::{ParseOptions, parse_one};
+use crate::ddl::alter;
+use crate::ddl::definition::create_table;
+use crate::ddl::definition::foreign_key::Place;
+use crate::test_context;
+use rutile_catalog::metadata_lock::Usage;
+use rutile_catalog::model::job::{JobSettings, Stage, Work};
+use rutile_catalog::model::{ColumnDefault, ColumnId, IndexId, TableId, TableInfo};
+use rutile_parser::ParseOptions;
+use rutile_parser::ast::Statement;
+use rutile_parser::parse_one;
 
 fn work(create: &str, alter: &str) -> Work {
     let parse = |sql: &str| parse_one(sql.as_bytes(), ParseOptions::default()).expect(sql).statement;
     let Statement::CreateTable(create) = parse(create) else { panic!("{create}") };
-    let mut old = create_table::build(&create, Collation::DEFAULT, &golden::context(&[])).expect("a table");
+    let mut old =
+        create_table::build(&create, Collation::DEFAULT, &test_context::context(&[])).expect("a table");
     old.id = TableId(7);
     let old = Arc::new(old);
-    let ctx = golden::context(std::slice::from_ref(&old));
+    let ctx = test_context::context(std::slice::from_ref(&old));
     let Statement::AlterTable(actions) = parse(alter) else { panic!("{alter}") };
     let altered = alter::alter_table(&old, &actions.actions, Place::of(&ctx.schema, "test", &ctx), &ctx);
     let altered = altered.expect(alter);
@@ -36,7 +39,7 @@ fn work(create: &str, alter: &str) -> Work {
         database: "test".to_owned(),
         stage: Stage::Begun,
         since: 0,
-        settings: JobSettings::of(&ctx),
+        settings: super::context::job_settings(&ctx),
     }
 }
 
@@ -48,7 +51,7 @@ fn transactions_are_as_old_as_the_definitions_they_use() {
         ..TableInfo::clone(&work("CREATE TABLE t (a INT)", "ALTER TABLE t ADD COLUMN b INT").old)
     };
     let schema =
-        |version| Arc::new(golden::context(&[Arc::new(at(version))]).schema.with_changes(version, &[]));
+        |version| Arc::new(test_context::context(&[Arc::new(at(version))]).schema.with_changes(version, &[]));
     let usage = Arc::new(Usage::default());
     let transaction = usage.begin(schema(5), 1);
     transaction.touch([&Arc::new(at(5))]);
@@ -68,7 +71,7 @@ fn transactions_are_as_old_as_the_definitions_they_use() {
 fn nobody_writes_to_a_copy_before_all_know_it() {
     let work =
         Work { stage: Stage::Frozen, ..work("CREATE TABLE t (a BIGINT)", "ALTER TABLE t MODIFY a INT") };
-    assert_eq!(super::step::access(&work, stages::next(&work)), crate::catalog::model::Access::Read);
+    assert_eq!(super::step::access(&work, stages::next(&work)), rutile_catalog::model::Access::Read);
 }
 
 /// All stages, the first being what was.
@@ -137,7 +140,7 @@ struct Store {
 impl Store {
     fn read(&self, table: &TableInfo) -> Option<Vec<i64>> {
         let row = self.row.as_ref()?;
-        let value = |column: &crate::catalog::model::ColumnInfo| {
+        let value = |column: &rutile_catalog::model::ColumnInfo| {
             row.get(&column.id).copied().unwrap_or(origin(&column.origin_default))
         };
         Some(table.columns.iter().map(value).collect())
@@ -158,7 +161,7 @@ impl Store {
             }
         }
         store.row = value.map(|value| {
-            let of = |(offset, column): (usize, &crate::catalog::model::ColumnInfo)| match column
+            let of = |(offset, column): (usize, &rutile_catalog::model::ColumnInfo)| match column
                 .state
                 .is_public()
             {

@@ -9,7 +9,7 @@ use datafusion_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, Signature, Vo
 use super::{Aggregate, AggregateCall, collected};
 use crate::array::Reader;
 use crate::func::json::member_name;
-use crate::json::{Json, View};
+use crate::types::json::{Json, View};
 use crate::types::{Datum, FieldType, MysqlType};
 
 /// Builds it: one argument makes an array, two an object.

@@ -1,0 +1,169 @@
+//! SHOW CREATE TABLE, SHOW CREATE VIEW and SHOW CREATE DATABASE, in MySQL's layout.
+
+use std::fmt::Write;
+
+use rutile_expr::types::{Charset, Collation, MysqlType};
+
+use super::describe::{column_type, default_clause, on_update_clause, quote, quote_name, table_options};
+use super::show_partitions;
+use crate::model::{ColumnInfo, DatabaseInfo, IndexInfo, TableInfo, ViewInfo};
+use crate::table::foreign_key;
+use rutile_error::Result;
+use rutile_parser::ast::Statement;
+
+/// The statement that creates a table. `next_auto_id` is the next AUTO_INCREMENT value, 0 or 1 if none was taken.
+pub fn table(database: &str, table: &TableInfo, next_auto_id: u64) -> String {
+    let mut lines: Vec<String> =
+        table.public_columns().map(|(_, column)| column_line(table, column)).collect();
+    lines.extend(
+        table.indexes.iter().filter(|index| index.state.is_public()).map(|index| index_line(table, index)),
+    );
+    for key in table.foreign_keys.iter().filter(|key| key.state.is_public()) {
+        let definition = foreign_key::definition(database, table, key, false, quote_name);
+        lines.push(format!("  CONSTRAINT {} {definition}", quote_name(&key.name)));
+    }
+    for check in &table.checks {
+        let enforced = if check.enforced { "" } else { " /*!80016 NOT ENFORCED */" };
+        lines.push(format!("  CONSTRAINT {} CHECK ({}){enforced}", quote_name(&check.name), check.expr));
+    }
+    let kind = if table.id.is_temporary() { "TEMPORARY TABLE" } else { "TABLE" };
+    let mut sql = format!("CREATE {kind} {} (\n{}\n)", quote_name(&table.name), lines.join(",\n"));
+    if let Some((_, tablespace)) = table.options.iter().find(|(name, _)| name == "TABLESPACE") {
+        let _ = write!(sql, " /*!50100 TABLESPACE {} */", quote_name(tablespace));
+    }
+    let _ = write!(sql, " ENGINE={}", table.engine());
+    if table.auto_column().is_some() && next_auto_id > 1 {
+        let _ = write!(sql, " AUTO_INCREMENT={next_auto_id}");
+    }
+    let _ = write!(sql, " DEFAULT CHARSET={}", table.collation.charset().name());
+    if !table.collation.is_default() || table.collation.charset() == Charset::Utf8mb4 {
+        let _ = write!(sql, " COLLATE={}", table.collation.name());
+    }
+    sql + &table_options(table) + &show_partitions::clause(table)
+}
+
+/// The statement that creates a view; within its own database its name and those of the tables go without it.
+pub fn view(database: &str, table: &TableInfo, view: &ViewInfo, current: Option<&str>) -> Result<String> {
+    let here = current.is_some_and(|current| current.eq_ignore_ascii_case(database));
+    let parsed = rutile_parser::parse_one(view.query.as_bytes(), rutile_parser::ParseOptions::default())?;
+    let query = match &parsed.statement {
+        Statement::Query(query) => query.text_within(here.then_some(database)),
+        _ => None,
+    };
+    let query = query.unwrap_or_else(|| view.query.clone());
+    let mut name = quote_name(&table.name);
+    if !here {
+        name = format!("{}.{name}", quote_name(database));
+    }
+    if view.names_columns {
+        let columns: Vec<String> = table.columns.iter().map(|column| quote_name(&column.name)).collect();
+        let _ = write!(name, " ({})", columns.join(","));
+    }
+    let (user, host) = &view.definer;
+    let mut sql = format!(
+        "CREATE ALGORITHM={} DEFINER={}@{} SQL SECURITY {} VIEW {name} AS {query}",
+        view.algorithm.name(),
+        quote_name(user),
+        quote_name(host),
+        if view.by_invoker { "INVOKER" } else { "DEFINER" },
+    );
+    if let Some(check) = view.check {
+        let _ = write!(sql, " WITH {} CHECK OPTION", check.name());
+    }
+    Ok(sql)
+}
+
+fn column_line(table: &TableInfo, column: &ColumnInfo) -> String {
+    let ty = &column.ty;
+    let mut line = format!("  {} {}", quote_name(&column.name), column_type(ty));
+    if ty.has_charset() && !ty.is_binary_string() {
+        let collation = ty.collation;
+        let differs = collation != table.collation;
+        if differs || column.explicit_collation {
+            let _ = write!(line, " CHARACTER SET {}", collation.charset().name());
+        }
+        // The default collation of utf8mb4 was another one in older versions.
+        let says_more = differs && collation == Collation::DEFAULT;
+        if says_more || column.explicit_collation || !collation.is_default() {
+            let _ = write!(line, " COLLATE {}", collation.name());
+        }
+    }
+    if let Some(generated) = &column.generated {
+        let kind = if generated.stored { "STORED" } else { "VIRTUAL" };
+        let _ = write!(line, " GENERATED ALWAYS AS ({}) {kind}", generated.expr);
+    }
+    if ty.not_null {
+        line.push_str(" NOT NULL");
+    } else if ty.tp == MysqlType::Timestamp {
+        line.push_str(" NULL");
+    }
+    if let Some(default) = default_clause(column) {
+        let _ = write!(line, " {default}");
+    }
+    if let Some(on_update) = on_update_clause(column, "ON UPDATE") {
+        let _ = write!(line, " {on_update}");
+    }
+    if column.auto_increment {
+        line.push_str(" AUTO_INCREMENT");
+    }
+    if column.invisible {
+        line.push_str(" /*!80023 INVISIBLE */");
+    }
+    if !column.comment.is_empty() {
+        let _ = write!(line, " COMMENT {}", quote(&column.comment));
+    }
+    line
+}
+
+fn index_line(table: &TableInfo, index: &IndexInfo) -> String {
+    let mut line = match (index.primary, index.unique) {
+        (true, _) => "  PRIMARY KEY".to_string(),
+        (_, true) => format!("  UNIQUE KEY {}", quote_name(&index.name)),
+        _ => format!("  KEY {}", quote_name(&index.name)),
+    };
+    let columns: Vec<String> = index
+        .columns
+        .iter()
+        .map(|part| {
+            let column = &table.columns[part.offset];
+            let mut text = match &column.generated {
+                Some(generated) if column.hidden => format!("({})", generated.expr),
+                _ => quote_name(&column.name),
+            };
+            if let Some(prefix) = part.prefix {
+                let _ = write!(text, "({prefix})");
+            }
+            if part.desc {
+                text.push_str(" DESC");
+            }
+            text
+        })
+        .collect();
+    let _ = write!(line, " ({})", columns.join(","));
+    if let Some(using) = &index.using {
+        let _ = write!(line, " USING {using}");
+    }
+    if !index.comment.is_empty() {
+        let _ = write!(line, " COMMENT {}", quote(&index.comment));
+    }
+    if index.invisible {
+        line.push_str(" /*!80000 INVISIBLE */");
+    }
+    line
+}
+
+/// The statement that creates a database.
+pub fn database(info: &DatabaseInfo, if_not_exists: bool) -> String {
+    let collation = info.collation;
+    let collate = if collation.is_default() && collation.charset() != Charset::Utf8mb4 {
+        String::new()
+    } else {
+        format!(" COLLATE {}", collation.name())
+    };
+    format!(
+        "CREATE DATABASE {}{} /*!40100 DEFAULT CHARACTER SET {}{collate} */ /*!80016 DEFAULT ENCRYPTION='N' */",
+        if if_not_exists { "/*!32312 IF NOT EXISTS*/ " } else { "" },
+        quote_name(&info.name),
+        collation.charset().name(),
+    )
+}

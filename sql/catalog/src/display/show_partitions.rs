@@ -1,0 +1,148 @@
+//! The partitions in SHOW CREATE TABLE, in MySQL's layout.
+
+use std::fmt::Write;
+
+use super::describe::{quote, quote_name};
+use crate::model::TableInfo;
+use crate::model::partition::{
+    PartitionBy, PartitionFunction, PartitionInfo, PartitionMethod, PartitionValue, PartitionValues, Written,
+};
+use rutile_parser::keywords;
+
+/// Options in the order in which they are written.
+const OPTIONS: [&str; 7] =
+    ["TABLESPACE", "NODEGROUP", "MAX_ROWS", "MIN_ROWS", "DATA DIRECTORY", "INDEX DIRECTORY", "COMMENT"];
+
+/// What follows the table's options: a comment that older servers skip. Empty without partitions.
+pub fn clause(table: &TableInfo) -> String {
+    let Some(partitioning) = &table.partitioning else { return String::new() };
+    let function = &partitioning.function;
+    let by_columns = is_by_columns(function);
+    // What older servers do not know.
+    let reads_seconds = |function: &PartitionFunction| match &function.by {
+        PartitionBy::Expr(text) => text.contains("to_seconds("),
+        PartitionBy::Columns(_) => false,
+    };
+    let is_newer =
+        by_columns || reads_seconds(function) || partitioning.sub.as_ref().is_some_and(reads_seconds);
+    let mut sql = format!("\n/*!{} PARTITION BY {}", if is_newer { 50500 } else { 50100 }, by(function));
+    if partitioning.written == Written::Number {
+        let _ = write!(sql, "\nPARTITIONS {}", partitioning.partitions.len());
+    }
+    if let Some(sub) = &partitioning.sub {
+        let _ = write!(sql, "\nSUBPARTITION BY {}", by(sub));
+        if partitioning.sub_written == Written::Number {
+            let _ = write!(sql, "\nSUBPARTITIONS {}", partitioning.parts_each());
+        }
+    }
+    if partitioning.written == Written::Each {
+        let with_subs = partitioning.sub.is_some() && partitioning.sub_written == Written::Each;
+        let definition = |info: &PartitionInfo| {
+            let mut sql = format!("PARTITION {}{}", name(&info.name), values(&info.values, by_columns));
+            if !with_subs {
+                return sql + &options(info, table);
+            }
+            let sub =
+                |sub: &PartitionInfo| format!("SUBPARTITION {}{}", name(&sub.name), options(sub, table));
+            let subs: Vec<String> = info.subpartitions.iter().map(sub).collect();
+            let _ = write!(sql, "\n ({})", subs.join(",\n  "));
+            sql
+        };
+        let all: Vec<String> = partitioning.partitions.iter().map(definition).collect();
+        let _ = write!(sql, "\n({})", all.join(",\n "));
+    }
+    sql + " */"
+}
+
+/// Whether it is RANGE COLUMNS or LIST COLUMNS.
+pub fn is_by_columns(function: &PartitionFunction) -> bool {
+    let by_value = matches!(function.method, PartitionMethod::Range | PartitionMethod::List);
+    by_value && matches!(function.by, PartitionBy::Columns(_))
+}
+
+/// A name, quoted only where it must be.
+fn name(name: &str) -> String {
+    let plain = name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_' || c == '$' || !c.is_ascii())
+        && !name.starts_with(|c: char| c.is_ascii_digit());
+    let upper = name.to_ascii_uppercase();
+    let is_keyword = keywords::all().binary_search_by(|(word, _)| (*word).cmp(&upper)).is_ok();
+    if plain && !is_keyword { name.to_owned() } else { quote_name(name) }
+}
+
+fn by(function: &PartitionFunction) -> String {
+    let method = match function.method {
+        PartitionMethod::Range => "RANGE",
+        PartitionMethod::List => "LIST",
+        PartitionMethod::Hash { linear: false } => "HASH",
+        PartitionMethod::Hash { linear: true } => "LINEAR HASH",
+        PartitionMethod::Key { linear: false, .. } => "KEY",
+        PartitionMethod::Key { linear: true, .. } => "LINEAR KEY",
+    };
+    match (&function.by, function.method) {
+        (PartitionBy::Expr(text), _) => format!("{method} ({text})"),
+        (PartitionBy::Columns(columns), kind) => {
+            let names: Vec<String> = columns.iter().map(|column| name(column)).collect();
+            let names = names.join(",");
+            match kind {
+                PartitionMethod::Key { algorithm: 1, .. } => {
+                    format!("{method} */ /*!50611 ALGORITHM = 1 */ /*!50100 ({names})")
+                }
+                PartitionMethod::Key { .. } => format!("{method} ({names})"),
+                _ => format!("{method}  COLUMNS({names})"),
+            }
+        }
+    }
+}
+
+fn values(values: &PartitionValues, by_columns: bool) -> String {
+    match values {
+        PartitionValues::None => String::new(),
+        PartitionValues::LessThan(end) if !by_columns && *end == [PartitionValue::MaxValue] => {
+            " VALUES LESS THAN MAXVALUE".to_owned()
+        }
+        PartitionValues::LessThan(end) => format!(" VALUES LESS THAN ({})", list(end)),
+        PartitionValues::In(_) => format!(" VALUES IN ({})", description(values)),
+    }
+}
+
+/// The values alone, as information_schema has them.
+pub fn description(values: &PartitionValues) -> String {
+    match values {
+        PartitionValues::None => String::new(),
+        PartitionValues::LessThan(end) => list(end),
+        PartitionValues::In(rows) => {
+            let row = |row: &Vec<PartitionValue>| match row.len() {
+                1 => list(row),
+                _ => format!("({})", list(row)),
+            };
+            rows.iter().map(row).collect::<Vec<_>>().join(",")
+        }
+    }
+}
+
+fn list(values: &[PartitionValue]) -> String {
+    let value = |value: &PartitionValue| match value {
+        PartitionValue::Null => "NULL".to_owned(),
+        PartitionValue::MaxValue => "MAXVALUE".to_owned(),
+        PartitionValue::Number(text) => text.clone(),
+        PartitionValue::Text(text) => quote(text),
+        PartitionValue::Bytes(hex) => format!("_binary 0x{hex}"),
+    };
+    values.iter().map(value).collect::<Vec<_>>().join(",")
+}
+
+fn options(info: &PartitionInfo, table: &TableInfo) -> String {
+    let mut sql = String::new();
+    for option in OPTIONS {
+        if let Some((_, value)) = info.options.iter().find(|(name, _)| name == option) {
+            let value = match option {
+                "TABLESPACE" => quote_name(value),
+                "NODEGROUP" | "MAX_ROWS" | "MIN_ROWS" => value.clone(),
+                _ => quote(value),
+            };
+            let _ = write!(sql, " {option} = {value}");
+        }
+    }
+    let _ = write!(sql, " ENGINE = {}", table.engine());
+    sql
+}

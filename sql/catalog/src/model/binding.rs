@@ -1,0 +1,105 @@
+//! Plan bindings: hints that a statement gets although it does not say them.
+
+use serde::{Deserialize, Serialize};
+
+use rutile_error::{Error, Result};
+use rutile_parser::Digest;
+use rutile_parser::ParseOptions;
+use rutile_parser::digest;
+use rutile_parser::text::rehint::{with_hints_of, without_hints};
+
+/// One statement, in one database, and the hints it gets.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Binding {
+    /// The database in which the statement's names are looked up.
+    pub database: String,
+    /// The statement without values and hints, and its digest.
+    pub original: String,
+    pub digest: [u8; 32],
+    /// The same statement with hints.
+    pub hinted: String,
+    pub enabled: bool,
+    pub created_ms: i64,
+    pub updated_ms: i64,
+}
+
+/// All of a scope.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Bindings {
+    pub all: Vec<Binding>,
+}
+
+impl Binding {
+    /// `original` and `hinted` must be the same but for hints and values.
+    pub fn new(
+        database: &str,
+        original: Option<&str>,
+        hinted: &str,
+        options: ParseOptions,
+        now_ms: i64,
+    ) -> Result<Binding> {
+        let plain = |sql: &str| digest(&without_hints(sql.as_bytes(), options), options);
+        let (hash, text) = plain(hinted)?;
+        if original.map(plain).transpose()?.is_some_and(|(other, _)| other != hash) {
+            let message = "A binding's two statements must be the same but for their hints".to_owned();
+            return Err(Error::Mysql { code: 1105, state: "HY000", message });
+        }
+        Ok(Binding {
+            database: database.to_owned(),
+            original: text,
+            digest: hash,
+            hinted: hinted.to_owned(),
+            enabled: true,
+            created_ms: now_ms,
+            updated_ms: now_ms,
+        })
+    }
+
+    fn is_for(&self, database: &str, digest: &[u8; 32]) -> bool {
+        self.digest == *digest && self.database.eq_ignore_ascii_case(database)
+    }
+}
+
+/// What bindings know a text by.
+pub fn plain_digest(sql: &str, options: ParseOptions) -> [u8; 32] {
+    Digest::of(&without_hints(sql.as_bytes(), options), options).hash()
+}
+
+impl Bindings {
+    /// Adds one, in place of another of the same statement.
+    pub fn put(&mut self, mut binding: Binding) {
+        match self.all.iter_mut().find(|known| known.is_for(&binding.database, &binding.digest)) {
+            Some(known) => {
+                binding.created_ms = known.created_ms;
+                *known = binding;
+            }
+            None => self.all.push(binding),
+        }
+    }
+
+    /// Changes or (`None`) removes those of a digest, in this database or, without one, in any; answers how many there were.
+    pub fn change(&mut self, database: Option<&str>, digest: &[u8; 32], enabled: Option<bool>) -> usize {
+        let is_meant = |known: &Binding| match database {
+            Some(database) => known.is_for(database, digest),
+            None => known.digest == *digest,
+        };
+        let count = self.all.iter().filter(|known| is_meant(known)).count();
+        match enabled {
+            None => self.all.retain(|known| !is_meant(known)),
+            Some(enabled) => {
+                self.all.iter_mut().filter(|known| is_meant(known)).for_each(|known| known.enabled = enabled);
+            }
+        }
+        count
+    }
+
+    /// The text with the hints that are bound to it.
+    pub fn apply(&self, sql: &[u8], database: &str, options: ParseOptions) -> Option<Vec<u8>> {
+        if self.all.is_empty() {
+            return None;
+        }
+        let digest = Digest::of(&without_hints(sql, options), options).hash();
+        let binding = self.all.iter().find(|known| known.enabled && known.is_for(database, &digest))?;
+        Some(with_hints_of(binding.hinted.as_bytes(), sql, options))
+    }
+}

@@ -1,0 +1,289 @@
+//! Which partition a row belongs to.
+//!
+//! RANGE and LIST compare keys: the values of the columns, or that of the expression, in the memcomparable form that indexes have, so that one
+//! comparison of bytes follows the columns' types and collations. HASH and KEY compute the place.
+
+use std::collections::HashMap;
+
+use rutile_expr::convert::assignment;
+use rutile_expr::index_key::{self, KeyPart};
+use rutile_expr::types::{Datum, FieldType, MysqlType};
+use rutile_expr::{EvalContext, Expr};
+
+use super::key_hash::KeyHash;
+use crate::model::TableInfo;
+use crate::model::partition::{PartitionMethod, PartitionValue, PartitionValues};
+use crate::model::timestamp::to_storage;
+use rutile_error::{Error, Result};
+
+/// Sorts behind every key that begins like it.
+const AFTER_ALL: u8 = 0xFF;
+
+/// What a partitioning function looks at, bound over a row of the table.
+#[derive(Debug)]
+pub enum PartitionKey {
+    /// An integer.
+    Expr(Expr),
+    /// Offsets and types.
+    Columns(Vec<(usize, FieldType)>),
+}
+
+/// One level of a partitioning.
+#[derive(Debug)]
+pub struct Division {
+    pub key: PartitionKey,
+    pub places: Places,
+}
+
+/// How a key gives a place.
+#[derive(Debug)]
+pub enum Places {
+    /// For each partition the key that is the first one behind it.
+    Range(Vec<Vec<u8>>),
+    List(HashMap<Vec<u8>, usize>),
+    Hash {
+        linear: bool,
+        count: usize,
+    },
+}
+
+/// Where the rows of a table belong. The same for every session: values are taken as they are stored, a TIMESTAMP in UTC.
+#[derive(Debug)]
+pub struct Router {
+    pub top: Division,
+    pub sub: Option<Division>,
+    /// Subpartitions of each partition.
+    pub parts_each: usize,
+    /// What expressions are computed under. Values that have no place among dates are NULL, without a word: who wrote them was told.
+    pub eval: EvalContext,
+    /// Offsets of the TIMESTAMP columns that it looks at.
+    zoned: Vec<usize>,
+}
+
+impl PartitionKey {
+    /// The types of the parts that keys are made of.
+    pub fn types(&self) -> Vec<FieldType> {
+        match self {
+            PartitionKey::Expr(expr) => vec![integer_type(expr)],
+            PartitionKey::Columns(columns) => columns.iter().map(|(_, ty)| ty.clone()).collect(),
+        }
+    }
+
+    /// The columns that it depends on.
+    pub fn offsets(&self) -> Vec<usize> {
+        match self {
+            PartitionKey::Expr(expr) => expr.columns(),
+            PartitionKey::Columns(columns) => columns.iter().map(|(offset, _)| *offset).collect(),
+        }
+    }
+
+    /// The key of a row.
+    fn of(&self, eval: &EvalContext, row: &[Datum]) -> Result<Vec<u8>> {
+        let mut key = Vec::with_capacity(16);
+        match self {
+            PartitionKey::Expr(expr) => {
+                let ty = integer_type(expr);
+                index_key::encode(&integer(eval, expr, row)?, &KeyPart::new(&ty), &mut key)?;
+            }
+            PartitionKey::Columns(columns) => {
+                for (offset, ty) in columns {
+                    index_key::encode(&row[*offset], &KeyPart::new(ty), &mut key)?;
+                }
+            }
+        }
+        Ok(key)
+    }
+
+    /// The hash of a row.
+    fn hash(&self, eval: &EvalContext, row: &[Datum]) -> Result<i64> {
+        match self {
+            PartitionKey::Expr(expr) => Ok(match integer(eval, expr, row)? {
+                Datum::Int(value) => value,
+                Datum::UInt(value) => value as i64,
+                // As MySQL has it.
+                _ => i64::MIN,
+            }),
+            PartitionKey::Columns(columns) => {
+                let mut hash = KeyHash::default();
+                columns.iter().for_each(|(offset, ty)| hash.add(&row[*offset], ty));
+                Ok(hash.finish().into())
+            }
+        }
+    }
+}
+
+/// The type of an expression's values as keys have it.
+fn integer_type(expr: &Expr) -> FieldType {
+    FieldType { unsigned: expr.field_type().unsigned, ..FieldType::bigint() }
+}
+
+/// The value of the expression; what cannot be computed is NULL.
+fn integer(eval: &EvalContext, expr: &Expr, row: &[Datum]) -> Result<Datum> {
+    let value = expr.eval_row(eval, row)?;
+    let unsigned = expr.field_type().unsigned;
+    Ok(match value {
+        Datum::Int(value) if unsigned => Datum::UInt(value as u64),
+        Datum::UInt(value) if !unsigned => Datum::Int(value as i64),
+        Datum::Int(_) | Datum::UInt(_) => value,
+        _ => Datum::Null,
+    })
+}
+
+impl Division {
+    /// `values`: those of the partitions, in order.
+    pub fn new(
+        method: PartitionMethod,
+        key: PartitionKey,
+        values: &[&PartitionValues],
+        count: usize,
+        eval: &EvalContext,
+    ) -> Result<Division> {
+        let types = key.types();
+        let places = match method {
+            PartitionMethod::Range => {
+                let ends = values.iter().map(|values| match values {
+                    PartitionValues::LessThan(end) => encode_all(end, &types, eval),
+                    _ => Err(Error::internal("a RANGE partition has no end")),
+                });
+                Places::Range(ends.collect::<Result<_>>()?)
+            }
+            PartitionMethod::List => {
+                let mut places = HashMap::new();
+                for (place, values) in values.iter().enumerate() {
+                    if let PartitionValues::In(list) = values {
+                        for value in list {
+                            places.insert(encode_all(value, &types, eval)?, place);
+                        }
+                    }
+                }
+                Places::List(places)
+            }
+            PartitionMethod::Hash { linear } | PartitionMethod::Key { linear, .. } => {
+                Places::Hash { linear, count }
+            }
+        };
+        Ok(Division { key, places })
+    }
+
+    /// The partition of a row; `None` if there is none for it.
+    pub fn place(&self, eval: &EvalContext, row: &[Datum]) -> Result<Option<usize>> {
+        match &self.places {
+            Places::Range(ends) => {
+                let key = self.key.of(eval, row)?;
+                let place = ends.partition_point(|end| *end <= key);
+                Ok((place < ends.len()).then_some(place))
+            }
+            Places::List(places) => Ok(places.get(&self.key.of(eval, row)?).copied()),
+            Places::Hash { linear, count } => {
+                let hash = self.key.hash(eval, row)?;
+                Ok(Some(if *linear {
+                    linear_place(hash, *count)
+                } else {
+                    (hash % *count as i64).unsigned_abs() as usize
+                }))
+            }
+        }
+    }
+}
+
+/// Of a power of two as many places as are needed, the hash's last bits say which; those that are not there fold back.
+fn linear_place(hash: i64, count: usize) -> usize {
+    let places = count.next_power_of_two();
+    let place = hash as usize & (places - 1);
+    if place < count { place } else { hash as usize & (places / 2 - 1) }
+}
+
+/// The key of values as they stand in a definition.
+pub fn encode_all(values: &[PartitionValue], types: &[FieldType], eval: &EvalContext) -> Result<Vec<u8>> {
+    let mut key = Vec::with_capacity(16);
+    for (value, ty) in values.iter().zip(types) {
+        match value_of(value, ty, eval)? {
+            Some(value) => index_key::encode(&value, &KeyPart::new(ty), &mut key)?,
+            None => {
+                key.push(AFTER_ALL);
+                break;
+            }
+        }
+    }
+    Ok(key)
+}
+
+/// A value of a definition in its column's type; `None` for MAXVALUE.
+pub fn value_of(value: &PartitionValue, ty: &FieldType, eval: &EvalContext) -> Result<Option<Datum>> {
+    let text = match value {
+        PartitionValue::MaxValue => return Ok(None),
+        PartitionValue::Null => return Ok(Some(Datum::Null)),
+        PartitionValue::Number(text) | PartitionValue::Text(text) => text,
+        PartitionValue::Bytes(text) => {
+            let bytes = hex::decode(text).map_err(|_| Error::internal("a partition's value is damaged"))?;
+            return Ok(Some(Datum::Bytes(bytes)));
+        }
+    };
+    let from = FieldType::varchar(text.len() as u32, rutile_expr::Collation::DEFAULT);
+    let target = assignment::Target { column: "", row: 1, field_type: ty };
+    Ok(Some(assignment::assign(eval, Datum::String(text.clone()), &from, &target)?))
+}
+
+impl Router {
+    /// Of a table with these columns.
+    pub fn new(table: &TableInfo, top: Division, sub: Option<Division>, parts_each: usize) -> Router {
+        let offsets = top.key.offsets().into_iter().chain(sub.iter().flat_map(|sub| sub.key.offsets()));
+        let zoned = offsets.filter(|offset| table.columns[*offset].ty.tp == MysqlType::Timestamp).collect();
+        Router { top, sub, parts_each, eval: EvalContext::default(), zoned }
+    }
+
+    /// The columns that it looks at, each once.
+    pub fn offsets(&self) -> Vec<usize> {
+        let sub = self.sub.iter().flat_map(|sub| sub.key.offsets());
+        let mut offsets: Vec<usize> = self.top.key.offsets().into_iter().chain(sub).collect();
+        offsets.sort_unstable();
+        offsets.dedup();
+        offsets
+    }
+
+    /// The place, among the partitions with keys of their own, that a row belongs to. `eval`: in whose time zone its values are.
+    pub fn place_of(&self, eval: &EvalContext, table: &TableInfo, row: &[Datum]) -> Result<usize> {
+        if self.zoned.is_empty() {
+            return self.place(row);
+        }
+        let mut stored = row.to_vec();
+        for offset in &self.zoned {
+            stored[*offset] = to_storage(eval, &row[*offset], &table.columns[*offset].ty);
+        }
+        self.place(&stored)
+    }
+
+    /// The partition of a row as the table that its keys are made for.
+    pub fn table_of<'t>(
+        &self,
+        eval: &EvalContext,
+        table: &'t TableInfo,
+        row: &[Datum],
+    ) -> Result<&'t TableInfo> {
+        let place = self.place_of(eval, table, row)?;
+        let partitioning = table.partitioning.as_ref().ok_or_else(|| Error::internal("no partitioning"))?;
+        Ok(table.physical(partitioning.at(place)))
+    }
+
+    /// The same for values as they are stored; of them only those of the partitioning columns matter.
+    pub fn place(&self, row: &[Datum]) -> Result<usize> {
+        let Some(top) = self.top.place(&self.eval, row)? else { return Err(self.no_partition(row)) };
+        let sub = match &self.sub {
+            Some(sub) => sub.place(&self.eval, row)?.unwrap_or_default(),
+            None => 0,
+        };
+        Ok(top * self.parts_each + sub)
+    }
+
+    fn no_partition(&self, row: &[Datum]) -> Error {
+        let value = match &self.top.key {
+            PartitionKey::Expr(expr) => match integer(&self.eval, expr, row) {
+                Ok(Datum::Int(value)) => value.to_string(),
+                Ok(Datum::UInt(value)) => value.to_string(),
+                _ => "NULL".to_owned(),
+            },
+            PartitionKey::Columns(_) => "from column_list".to_owned(),
+        };
+        Error::NoPartitionForValue { value }
+    }
+}

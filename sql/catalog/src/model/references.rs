@@ -1,0 +1,146 @@
+//! Foreign keys as the catalog knows them, from the child's side and from the parent's.
+
+use std::sync::Arc;
+
+use ahash::AHashMap;
+use rutile_parser::ast;
+use serde::{Deserialize, Serialize};
+
+use super::{ColumnId, DatabaseInfo, InfoSchema, SchemaState, TableId, TableInfo};
+
+/// A foreign key. It names its parent, which need not be there when `foreign_key_checks` was off.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ForeignKeyInfo {
+    pub name: String,
+    pub columns: Vec<ColumnId>,
+    pub parent_database: String,
+    pub parent: String,
+    pub parent_columns: Vec<String>,
+    pub on_delete: ReferenceAction,
+    pub on_update: ReferenceAction,
+    /// Write-only while the rows that were there before are being judged.
+    pub state: SchemaState,
+}
+
+impl ForeignKeyInfo {
+    /// Database, table and columns of the parent.
+    pub fn parent_name(&self) -> (&str, &str, &[String]) {
+        (&self.parent_database, &self.parent, &self.parent_columns)
+    }
+}
+
+/// What becomes of a row whose parent goes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub enum ReferenceAction {
+    #[default]
+    NoAction,
+    Restrict,
+    Cascade,
+    SetNull,
+    /// Refuses, as InnoDB does.
+    SetDefault,
+}
+
+impl ReferenceAction {
+    /// As it is written.
+    pub fn name(self) -> &'static str {
+        match self {
+            ReferenceAction::NoAction => "NO ACTION",
+            ReferenceAction::Restrict => "RESTRICT",
+            ReferenceAction::Cascade => "CASCADE",
+            ReferenceAction::SetNull => "SET NULL",
+            ReferenceAction::SetDefault => "SET DEFAULT",
+        }
+    }
+}
+
+/// A foreign key, seen from its parent.
+#[derive(Debug, Clone)]
+pub struct Referrer {
+    pub database: Arc<DatabaseInfo>,
+    pub table: Arc<TableInfo>,
+    /// Its place in `table.foreign_keys`.
+    pub key: usize,
+}
+
+impl Referrer {
+    /// The key.
+    pub fn foreign_key(&self) -> &ForeignKeyInfo {
+        &self.table.foreign_keys[self.key]
+    }
+}
+
+impl InfoSchema {
+    /// The foreign keys that name a table, in the order of their tables and names.
+    pub fn referrers(&self, parent: TableId) -> &[Referrer] {
+        let referrers = self.referrers.get_or_init(|| Arc::new(self.find_referrers()));
+        referrers.get(&parent).map_or(&[], Vec::as_slice)
+    }
+
+    fn find_referrers(&self) -> AHashMap<TableId, Vec<Referrer>> {
+        let mut found: AHashMap<TableId, Vec<Referrer>> = AHashMap::new();
+        for referrer in self.all_referrers() {
+            let key = referrer.foreign_key();
+            if let Some(parent) = self.permanent(&key.parent_database, &key.parent) {
+                found.entry(parent.id).or_default().push(referrer);
+            }
+        }
+        found
+    }
+
+    fn all_referrers(&self) -> Vec<Referrer> {
+        let mut all = Vec::new();
+        for entry in self.databases() {
+            for table in entry.tables.values() {
+                for key in 0..table.foreign_keys.len() {
+                    all.push(Referrer { database: Arc::clone(&entry.info), table: Arc::clone(table), key });
+                }
+            }
+        }
+        all
+    }
+
+    /// The foreign keys that name a table which is not there.
+    pub fn waiting_for(&self, database: &str, table: &str) -> Vec<Referrer> {
+        let names = |referrer: &Referrer| {
+            let key = referrer.foreign_key();
+            key.parent_database.eq_ignore_ascii_case(database) && key.parent.eq_ignore_ascii_case(table)
+        };
+        self.all_referrers().into_iter().filter(names).collect()
+    }
+
+    /// The tables that foreign keys make a change of `table` read or change as well.
+    pub fn related(&self, table: &Arc<TableInfo>) -> Vec<Arc<TableInfo>> {
+        if table.foreign_keys.is_empty() && self.referrers(table.id).is_empty() {
+            return Vec::new();
+        }
+        let mut changed = vec![Arc::clone(table)];
+        let mut read: Vec<Arc<TableInfo>> = Vec::new();
+        let mut next = 0;
+        while let Some(table) = changed.get(next).cloned() {
+            next += 1;
+            for referrer in self.referrers(table.id) {
+                if changed.iter().all(|known| known.id != referrer.table.id) {
+                    changed.push(Arc::clone(&referrer.table));
+                }
+            }
+            let parents =
+                table.foreign_keys.iter().filter_map(|key| self.permanent(&key.parent_database, &key.parent));
+            read.extend(parents.cloned());
+        }
+        changed.extend(read);
+        changed
+    }
+}
+
+impl From<Option<ast::ReferenceAction>> for ReferenceAction {
+    fn from(action: Option<ast::ReferenceAction>) -> Self {
+        match action {
+            None | Some(ast::ReferenceAction::NoAction) => ReferenceAction::NoAction,
+            Some(ast::ReferenceAction::Restrict) => ReferenceAction::Restrict,
+            Some(ast::ReferenceAction::Cascade) => ReferenceAction::Cascade,
+            Some(ast::ReferenceAction::SetNull) => ReferenceAction::SetNull,
+            Some(ast::ReferenceAction::SetDefault) => ReferenceAction::SetDefault,
+        }
+    }
+}

@@ -1,0 +1,237 @@
+//! All definitions at one version, and the changes that lead to the next.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
+
+use ahash::AHashMap;
+
+use super::{DatabaseId, DatabaseInfo, IndexId, Referrer, SchemaState, TableId, TableInfo, lower_eq};
+use crate::model::binding::Bindings;
+use crate::model::job::Job;
+use crate::privilege::{Account, AccountName, AccountSet};
+
+/// One difference between two schema versions.
+#[derive(Debug, Clone)]
+pub enum Change {
+    /// A new database, or new options of one with the same id.
+    PutDatabase(DatabaseInfo),
+    /// The database and its tables; their data is to be removed.
+    DropDatabase(DatabaseId),
+    /// A new table, or a new form of one with the same id.
+    PutTable(DatabaseId, Arc<TableInfo>),
+    /// The table; its data is to be removed.
+    DropTable(DatabaseId, TableId),
+    /// The table leaves this database but its data stays (RENAME to another one).
+    ForgetTable(DatabaseId, TableId),
+    /// The entries of an index are to be removed.
+    DropIndexData(TableId, IndexId),
+    /// Rows and entries of what did not become a table are to be removed.
+    DropData(TableId),
+    /// What was dropped of a table is not to be removed: it comes back.
+    KeepData(TableId),
+    /// A new account, or a new form of one.
+    PutAccount(Arc<Account>),
+    /// The account goes.
+    DropAccount(AccountName),
+    /// All bindings of plans as they are now.
+    PutBindings(Arc<Bindings>),
+    /// A job began, went on or ended.
+    PutJob(Arc<Job>),
+}
+
+impl Change {
+    /// Whether it is about accounts, not tables.
+    pub fn is_of_account(&self) -> bool {
+        matches!(self, Change::PutAccount(_) | Change::DropAccount(_))
+    }
+}
+
+/// A database with its tables.
+#[derive(Debug, Clone)]
+pub struct DatabaseEntry {
+    pub info: Arc<DatabaseInfo>,
+    /// By name in lower case, hence in the order SHOW TABLES prints.
+    pub tables: BTreeMap<String, Arc<TableInfo>>,
+}
+
+/// The whole catalog at one schema version.
+#[derive(Debug, Clone, Default)]
+pub struct InfoSchema {
+    version: i64,
+    databases: Arc<BTreeMap<String, DatabaseEntry>>,
+    by_id: Arc<AHashMap<TableId, (Arc<DatabaseInfo>, Arc<TableInfo>)>>,
+    /// Tables of one session: they hide others of the same name, and are in no list.
+    temporary: Arc<Vec<(Arc<DatabaseInfo>, Arc<TableInfo>)>>,
+    /// Who may log in, and what they may do.
+    accounts: Arc<AccountSet>,
+    /// Hints of statements that do not say them.
+    bindings: Arc<Bindings>,
+    /// By parent; found when first asked for.
+    pub(crate) referrers: OnceLock<Arc<AHashMap<TableId, Vec<Referrer>>>>,
+}
+
+impl InfoSchema {
+    /// A snapshot of these databases.
+    pub fn new(version: i64, entries: impl IntoIterator<Item = (DatabaseInfo, Vec<Arc<TableInfo>>)>) -> Self {
+        let (mut databases, mut by_id) = (BTreeMap::new(), AHashMap::new());
+        for (info, tables) in entries {
+            let info = Arc::new(info);
+            let mut entry = DatabaseEntry { info: Arc::clone(&info), tables: BTreeMap::new() };
+            // `mysql` has tables that are computed and may have others.
+            let before: Option<DatabaseEntry> = databases.remove(&info.name.to_lowercase());
+            let before = before.into_iter().flat_map(|entry| entry.tables.into_values());
+            for table in before.chain(tables) {
+                by_id.insert(table.id, (Arc::clone(&info), Arc::clone(&table)));
+                entry.tables.insert(table.name.to_lowercase(), table);
+            }
+            databases.insert(info.name.to_lowercase(), entry);
+        }
+        Self { version, databases: Arc::new(databases), by_id: Arc::new(by_id), ..Self::default() }
+    }
+
+    /// This snapshot as a session sees it that has temporary tables.
+    pub fn with_temporary(
+        &self,
+        version: i64,
+        tables: Arc<Vec<(Arc<DatabaseInfo>, Arc<TableInfo>)>>,
+    ) -> Self {
+        Self { version, temporary: tables, ..self.clone() }
+    }
+
+    /// The same with other accounts.
+    #[must_use]
+    pub fn with_accounts(self, accounts: Arc<AccountSet>) -> Self {
+        Self { accounts, ..self }
+    }
+
+    /// The same with other bindings of plans.
+    #[must_use]
+    pub fn with_bindings(self, bindings: Arc<Bindings>) -> Self {
+        Self { bindings, ..self }
+    }
+
+    /// Hints of statements that do not say them.
+    pub fn bindings(&self) -> &Arc<Bindings> {
+        &self.bindings
+    }
+
+    /// This snapshot with changes applied.
+    pub fn with_changes(&self, version: i64, changes: &[Change]) -> Self {
+        let mut schema = Self { version, referrers: OnceLock::new(), ..self.clone() };
+        for change in changes {
+            schema.apply(change);
+        }
+        if changes.iter().any(Change::is_of_account) {
+            Arc::make_mut(&mut schema.accounts).stored_at(version);
+        }
+        schema
+    }
+
+    fn apply(&mut self, change: &Change) {
+        let (databases, by_id) = (Arc::make_mut(&mut self.databases), Arc::make_mut(&mut self.by_id));
+        match change {
+            Change::PutDatabase(info) => {
+                let info = Arc::new(info.clone());
+                let old = remove_database(databases, info.id);
+                let old = old.or_else(|| databases.remove(&info.name.to_lowercase()));
+                let tables = old.map(|old| old.tables).unwrap_or_default();
+                for table in tables.values() {
+                    by_id.insert(table.id, (Arc::clone(&info), Arc::clone(table)));
+                }
+                databases.insert(info.name.to_lowercase(), DatabaseEntry { info, tables });
+            }
+            Change::DropDatabase(id) => {
+                for table in remove_database(databases, *id).iter().flat_map(|entry| entry.tables.values()) {
+                    by_id.remove(&table.id);
+                }
+            }
+            Change::PutTable(database, table) => {
+                let Some(entry) = databases.values_mut().find(|entry| entry.info.id == *database) else {
+                    return;
+                };
+                entry.tables.retain(|_, old| old.id != table.id);
+                entry.tables.insert(table.name.to_lowercase(), Arc::clone(table));
+                by_id.insert(table.id, (Arc::clone(&entry.info), Arc::clone(table)));
+            }
+            Change::DropTable(database, table) | Change::ForgetTable(database, table) => {
+                if let Some(entry) = databases.values_mut().find(|entry| entry.info.id == *database) {
+                    entry.tables.retain(|_, old| old.id != *table);
+                }
+                by_id.retain(|id, (info, _)| id != table || info.id != *database);
+            }
+            Change::PutAccount(account) => {
+                Arc::make_mut(&mut self.accounts).put(Account::clone(account));
+            }
+            Change::DropAccount(name) => {
+                Arc::make_mut(&mut self.accounts).remove(name);
+            }
+            Change::PutBindings(bindings) => self.bindings = Arc::clone(bindings),
+            Change::DropIndexData(..) | Change::DropData(_) | Change::KeepData(_) | Change::PutJob(_) => {}
+        }
+    }
+
+    /// The schema version this is.
+    pub fn version(&self) -> i64 {
+        self.version
+    }
+
+    /// Who may log in, and what they may do.
+    pub fn accounts(&self) -> &Arc<AccountSet> {
+        &self.accounts
+    }
+
+    /// The database with this name.
+    pub fn database(&self, name: &str) -> Option<&DatabaseEntry> {
+        self.databases.get(name).or_else(|| self.databases.get(&name.to_lowercase()))
+    }
+
+    /// The table with this name.
+    pub fn table(&self, database: &str, table: &str) -> Option<&Arc<TableInfo>> {
+        self.temporary(database, table).map(|(_, table)| table).or_else(|| self.permanent(database, table))
+    }
+
+    /// The session's own table with this name.
+    pub fn temporary(&self, database: &str, table: &str) -> Option<&(Arc<DatabaseInfo>, Arc<TableInfo>)> {
+        let same = |a: &str, b: &str| a.eq_ignore_ascii_case(b) || lower_eq(a, b);
+        self.temporary.iter().find(|(info, own)| same(&own.name, table) && same(&info.name, database))
+    }
+
+    /// The table with this name that all sessions know.
+    pub fn permanent(&self, database: &str, table: &str) -> Option<&Arc<TableInfo>> {
+        let tables = &self.database(database)?.tables;
+        tables.get(table).or_else(|| tables.get(&table.to_lowercase()))
+    }
+
+    /// The table with this id and its database.
+    pub fn table_by_id(&self, id: TableId) -> Option<&(Arc<DatabaseInfo>, Arc<TableInfo>)> {
+        let own = || self.temporary.iter().find(|(_, table)| table.id == id);
+        self.by_id.get(&id).or_else(own)
+    }
+
+    /// All tables with their databases, in no order.
+    pub fn all_tables(&self) -> impl Iterator<Item = (&Arc<DatabaseInfo>, &Arc<TableInfo>)> {
+        self.by_id.values().map(|(database, table)| (database, table))
+    }
+
+    /// All databases in the order of their lower-case names.
+    pub fn databases(&self) -> impl Iterator<Item = &DatabaseEntry> {
+        self.databases.values()
+    }
+}
+
+/// The first that is public or, if none is, the first.
+pub(super) fn preferred<T>(found: impl Iterator<Item = T>, state: impl Fn(&T) -> SchemaState) -> Option<T> {
+    let mut first = None;
+    for one in found {
+        if state(&one).is_public() {
+            return Some(one);
+        }
+        first.get_or_insert(one);
+    }
+    first
+}
+
+fn remove_database(databases: &mut BTreeMap<String, DatabaseEntry>, id: DatabaseId) -> Option<DatabaseEntry> {
+    let name = databases.iter().find(|(_, entry)| entry.info.id == id)?.0.clone();
+    databases.remove(&name)
+}

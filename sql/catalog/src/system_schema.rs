@@ -1,0 +1,148 @@
+//! Definitions of the tables and views of `information_schema`, `performance_schema`, `mysql` and `sys`. The executor computes their rows.
+//!
+//! `system_schema.txt` lists them as MySQL defines them: a line `database.table`, then the columns as `name:type`, with `!`
+//! before those that are NOT NULL, and for a view `AS` and its query.
+
+use std::sync::Arc;
+use std::sync::LazyLock;
+
+use rutile_expr::types::Collation;
+use rutile_expr::types::FieldType;
+use rutile_expr::types::MysqlType;
+
+use super::model::ColumnDefault;
+use super::model::ColumnId;
+use super::model::ColumnInfo;
+use super::model::DatabaseId;
+use super::model::DatabaseInfo;
+use super::model::HandleKind;
+use super::model::IndexId;
+use super::model::SchemaState;
+use super::model::TableId;
+use super::model::TableInfo;
+use super::model::TableKind;
+use super::model::ViewAlgorithm;
+use super::model::ViewInfo;
+
+/// The collation of everything that is text here.
+pub const COLLATION: Collation = Collation::Utf8mb3GeneralCi;
+
+static DATABASES: LazyLock<Vec<(DatabaseInfo, Vec<Arc<TableInfo>>)>> =
+    LazyLock::new(|| parse(include_str!("system_schema.txt")));
+
+/// The databases of system tables and their tables. Their ids are negative.
+pub fn databases() -> impl Iterator<Item = (DatabaseInfo, Vec<Arc<TableInfo>>)> {
+    DATABASES.iter().cloned()
+}
+
+fn parse(text: &str) -> Vec<(DatabaseInfo, Vec<Arc<TableInfo>>)> {
+    let mut databases: Vec<(DatabaseInfo, Vec<TableInfo>)> = Vec::new();
+    let mut next_id = -1;
+    for line in text.lines() {
+        if let Some((database, table)) = line.split_once('.').filter(|_| !line.starts_with(' ')) {
+            if databases.last().is_none_or(|(info, _)| info.name != database) {
+                let info =
+                    DatabaseInfo { id: DatabaseId(next_id), name: database.into(), collation: COLLATION };
+                next_id -= 1;
+                databases.push((info, Vec::new()));
+            }
+            if let Some((_, tables)) = databases.last_mut() {
+                tables.push(empty_table(TableId(next_id), table));
+                next_id -= 1;
+            }
+        } else if let Some(table) = databases.last_mut().and_then(|(_, tables)| tables.last_mut()) {
+            if let Some(query) = line.trim_start().strip_prefix("AS ") {
+                (table.kind, table.view) = (TableKind::View, Some(Arc::new(view(query))));
+                continue;
+            }
+            for word in line.split_ascii_whitespace() {
+                let column = column(word, ColumnId(table.columns.len() as i64 + 1));
+                table.columns.push(column);
+            }
+        }
+    }
+    let freeze = |tables: Vec<TableInfo>| tables.into_iter().map(Arc::new).collect();
+    databases.into_iter().map(|(info, tables)| (info, freeze(tables))).collect()
+}
+
+fn empty_table(id: TableId, name: &str) -> TableInfo {
+    TableInfo {
+        id,
+        name: name.into(),
+        kind: TableKind::System,
+        columns: Vec::new(),
+        indexes: Vec::new(),
+        handle: HandleKind::Hidden,
+        collation: COLLATION,
+        comment: String::new(),
+        auto_increment: 0,
+        checks: Vec::new(),
+        foreign_keys: Vec::new(),
+        options: Vec::new(),
+        view: None,
+        partitioning: None,
+        next_column_id: ColumnId(1),
+        next_index_id: IndexId(1),
+        create_time_ms: 0,
+        version: 0,
+        change: None,
+        locks: Vec::new(),
+    }
+}
+
+/// What stands in `sys`: whoever reads it needs the privileges for the tables behind it.
+fn view(query: &str) -> ViewInfo {
+    ViewInfo {
+        query: query.to_owned(),
+        tables: Vec::new(),
+        names_columns: false,
+        algorithm: ViewAlgorithm::Undefined,
+        definer: ("mysql.sys".to_owned(), "localhost".to_owned()),
+        by_invoker: true,
+        check: None,
+        updatable: false,
+        client_charset: "utf8mb4".to_owned(),
+        collation: Collation::DEFAULT,
+    }
+}
+
+/// `[!]name:type`
+pub fn column(word: &str, id: ColumnId) -> ColumnInfo {
+    let (name, ty) = word.split_once(':').expect("a column definition is name:type");
+    let not_null = name.starts_with('!');
+    let ty = match ty.strip_prefix("Text(").and_then(|rest| rest.strip_suffix(')')) {
+        Some(length) => text(length.parse().expect("a length is a number")),
+        None => match ty {
+            "LongText" => FieldType::new(MysqlType::LongBlob).with_collation(COLLATION),
+            "Blob" => FieldType::new(MysqlType::MediumBlob),
+            "Moment" => FieldType::timestamp(6),
+            "Time" => FieldType::time(6),
+            "DateTime" => FieldType::datetime(0),
+            "Int" => FieldType::bigint(),
+            "UInt" => FieldType::bigint_unsigned(),
+            "Float" => FieldType::double(),
+            other => unreachable!("no such type of a system table's column: {other}"),
+        },
+    };
+    ColumnInfo {
+        id,
+        name: name.trim_start_matches('!').into(),
+        ty: ty.with_not_null(not_null),
+        default: if not_null { ColumnDefault::None } else { ColumnDefault::Null },
+        origin_default: ColumnDefault::Null,
+        auto_increment: false,
+        on_update_now: false,
+        generated: None,
+        comment: String::new(),
+        invisible: false,
+        hidden: false,
+        elements: None,
+        explicit_collation: false,
+        state: SchemaState::Public,
+    }
+}
+
+/// VARCHAR of so many characters.
+pub fn text(length: u32) -> FieldType {
+    FieldType::varchar(length, COLLATION)
+}

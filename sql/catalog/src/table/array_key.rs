@@ -1,0 +1,154 @@
+//! Key parts over JSON arrays: each element has an entry of its own.
+//!
+//! The part's hidden column holds the array with its elements converted to the type that the index was declared with.
+
+use rutile_expr::json_table;
+use rutile_expr::types::field_type::Family;
+use rutile_expr::types::json::{Json, View};
+use rutile_expr::types::{Datum, FieldType};
+use rutile_expr::{EvalContext, OnBadValue};
+
+use super::row::Row;
+use crate::model::{ColumnInfo, IndexInfo, TableInfo};
+use rutile_error::{Error, Result};
+
+/// The name of the index that a hidden column belongs to: `!hidden!name!0!0`.
+fn index_name(column: &ColumnInfo) -> &str {
+    let name = column.name.strip_prefix("!hidden!").unwrap_or(&column.name);
+    name.rsplitn(3, '!').last().unwrap_or(name)
+}
+
+fn refused(code: u16, message: String) -> Error {
+    Error::Mysql { code, state: "22018", message }
+}
+
+/// A document as a column of arrays keeps it. `row`: the number of the statement's row.
+pub fn converted(
+    eval: &EvalContext,
+    value: &Datum,
+    column: &ColumnInfo,
+    elements: &FieldType,
+    row: usize,
+) -> Result<Datum> {
+    let Some(document) = value.as_bytes() else { return Ok(Datum::Null) };
+    let strict = EvalContext { on_bad_value: OnBadValue::Fail, ..eval.for_folding() };
+    let convert = |element: &Json| {
+        let value = element_of(&strict, element, elements).map_err(|bad| bad.error(column, row))?;
+        Ok(Json::of(&value, elements))
+    };
+    let document = match View::new(document).to_tree() {
+        Json::Array(all) => Json::Array(all.iter().map(convert).collect::<Result<_>>()?),
+        Json::Object(_) => return Err(Error::not_supported("CAST-ing JSON OBJECT type to array")),
+        one => Json::Array(vec![convert(&one)?]),
+    };
+    Ok(Datum::Bytes(document.to_bytes()))
+}
+
+/// Why a document's element is no value of a type.
+enum Bad {
+    NoScalar,
+    NoValue,
+    Beyond(Family),
+}
+
+impl Bad {
+    fn error(self, column: &ColumnInfo, row: usize) -> Error {
+        let index = index_name(column);
+        match self {
+            Bad::NoScalar => refused(
+                3908,
+                format!("Cannot store an array or an object in a scalar key part of the index '{index}'."),
+            ),
+            Bad::NoValue => {
+                refused(3903, format!("Invalid JSON value for CAST for functional index '{index}'."))
+            }
+            Bad::Beyond(Family::String) => {
+                refused(3907, format!("Data too long for functional index '{index}'."))
+            }
+            Bad::Beyond(Family::Time | Family::Duration) => {
+                refused(3751, format!("Data truncated for functional index '{index}' at row {row}"))
+            }
+            Bad::Beyond(_) => {
+                refused(3752, format!("Value is out of range for functional index '{index}' at row {row}"))
+            }
+        }
+    }
+}
+
+/// `eval` fails on bad values.
+fn element_of(eval: &EvalContext, element: &Json, ty: &FieldType) -> std::result::Result<Datum, Bad> {
+    match element {
+        Json::Null => return Err(Bad::NoValue),
+        Json::Array(_) | Json::Object(_) => return Err(Bad::NoScalar),
+        _ => {}
+    }
+    json_table::convert(eval, element, "", ty).map_err(|error| match error {
+        rutile_expr::Error::InvalidJsonCast { .. } => Bad::NoValue,
+        _ => Bad::Beyond(ty.family()),
+    })
+}
+
+/// The rows that an index sees: the row itself, or one for each different element of its array.
+pub enum Seen<'r> {
+    Itself(&'r [Datum]),
+    Spread(Vec<Row>),
+}
+
+impl<'r> Seen<'r> {
+    pub fn of(table: &TableInfo, index: &IndexInfo, row: &'r [Datum]) -> Seen<'r> {
+        let Some(part) = index.columns.iter().find(|part| part.multi) else { return Seen::Itself(row) };
+        let column = &table.columns[part.offset];
+        let (Some(array), Some(elements)) = (row[part.offset].as_bytes(), &column.elements) else {
+            return Seen::Itself(row);
+        };
+        let mut values: Vec<Datum> = Vec::new();
+        if let Json::Array(all) = View::new(array).to_tree() {
+            for element in &all {
+                let value = kept(element, elements);
+                if !values.contains(&value) {
+                    values.push(value);
+                }
+            }
+        }
+        let with = |value: Datum| {
+            let mut row = row.to_vec();
+            row[part.offset] = value;
+            row
+        };
+        Seen::Spread(values.into_iter().map(with).collect())
+    }
+
+    pub fn rows(&self) -> impl Iterator<Item = &[Datum]> {
+        let (itself, spread) = match self {
+            Seen::Itself(row) => (Some(*row), &[][..]),
+            Seen::Spread(rows) => (None, rows.as_slice()),
+        };
+        itself.into_iter().chain(spread.iter().map(Vec::as_slice))
+    }
+}
+
+/// An element that was converted already, as a value of its type.
+fn kept(element: &Json, ty: &FieldType) -> Datum {
+    match element {
+        Json::Int(value) if ty.unsigned => Datum::UInt(*value as u64),
+        Json::Int(value) => Datum::Int(*value),
+        Json::UInt(value) => Datum::UInt(*value),
+        Json::Double(value) => Datum::Double(*value),
+        Json::Decimal(value) => Datum::Decimal(*value),
+        Json::String(value) => Datum::String(value.clone()),
+        Json::Date(value) | Json::DateTime(value) => Datum::Time(*value),
+        Json::Time(value) => Datum::Duration(*value),
+        Json::Opaque(_, bytes) => Datum::Bytes(bytes.clone()),
+        Json::Null | Json::Bool(_) | Json::Array(_) | Json::Object(_) => Datum::Null,
+    }
+}
+
+/// The values by which a part finds the rows whose arrays have an element in common with a document; `None` if it cannot tell.
+pub fn elements_of(eval: &EvalContext, document: &Json, ty: &FieldType) -> Option<Vec<Datum>> {
+    let strict = EvalContext { on_bad_value: OnBadValue::Fail, ..eval.for_folding() };
+    let all = match document {
+        Json::Array(all) => all.as_slice(),
+        one => std::slice::from_ref(one),
+    };
+    all.iter().map(|element| element_of(&strict, element, ty).ok()).collect()
+}

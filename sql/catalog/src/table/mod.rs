@@ -1,0 +1,11 @@
+//! Rows and index entries of a table, and their mutation.
+
+pub mod array_key;
+pub mod auto_id;
+pub mod constraint;
+pub mod estimate;
+pub mod foreign_key;
+pub mod index;
+pub mod row;
+
+pub use row::{Handle, Row};

@@ -1,0 +1,408 @@
+//! Many rows into an empty table, past transactions.
+//!
+//! The rows come checked and converted, in the order of the statement. What is stored of them, rows and index entries, is sorted, and goes as
+//! files under a new id that nobody knows ([`super::publish`]); then that id takes the place of the table's. A table that is being made
+//! and that nobody else sees is filled as it is.
+//!
+//! Each pair carries the number of its row behind its value, until it goes into a file. So rows with the same unique key are told apart
+//! ([`super::twins`]), and what belongs to one that is left out is left out as well.
+
+use std::collections::{HashSet, VecDeque};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use rutile_client::{KvPair, ScanOptions, Scanner, Snapshot, Transaction};
+use rutile_expr::context::Level;
+use rutile_expr::{EvalContext, Reservation};
+use rutile_proto::codec;
+use tokio::task::JoinHandle;
+
+use super::files::{FILE_BYTES, Taken, take_in_all};
+use super::sort::{Chunk, ChunkBuilder, Merge, Sorted};
+use super::{MEMORY_BYTES_MAX, Pace, publish, spill, twins};
+use rutile_catalog::Catalog;
+use rutile_catalog::model::{IndexInfo, TableId, TableInfo, TableKind};
+use rutile_catalog::table::array_key::Seen;
+use rutile_catalog::table::row;
+use rutile_catalog::table::row::PREFIX_LEN;
+use rutile_catalog::table::{Handle, Row, index};
+use rutile_error::{Error, Result};
+use rutile_planner::context::StatementContext;
+
+/// Rows whose pairs are made together.
+const BATCH_ROWS: usize = 4096;
+/// How long those who use the table are waited for, with everybody else waiting behind them.
+const PATIENCE: Duration = Duration::from_secs(2);
+/// Behind a value: the number of its row.
+pub(super) const NUMBER_LEN: usize = 8;
+
+/// A row on its way: its number within the statement, from 1.
+type Numbered = (u64, Row, Handle);
+
+/// What becomes of a row whose unique key another one has.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum OnTwin {
+    Fail,
+    /// The first one stays, and a warning tells.
+    Skip,
+}
+
+/// Rows of one statement on their way into an empty table.
+pub struct Load {
+    ctx: Arc<StatementContext>,
+    catalog: Arc<Catalog>,
+    encoder: Arc<Encoder>,
+    table: Arc<TableInfo>,
+    /// From before there was anything under the new id.
+    _since: Snapshot,
+    /// Rows, and entries index by index.
+    spaces: Vec<Space>,
+    batch: Vec<Numbered>,
+    encoding: VecDeque<JoinHandle<Result<Vec<Chunk>>>>,
+    held: Reservation,
+    rows: u64,
+    begun: Instant,
+}
+
+/// What is sorted together.
+pub(super) struct Space {
+    /// `None`: the rows themselves.
+    pub index: Option<Arc<IndexInfo>>,
+    /// What all keys begin with, in bytes.
+    pub common: usize,
+    pub sorted: Vec<Sorted>,
+    /// The last key so far, as long as each was larger than those before.
+    last: Option<Bytes>,
+}
+
+/// How a load ended.
+pub enum Loaded {
+    /// The rows are there, but for so many.
+    Done { skipped: u64 },
+    /// Others have come to use the table: the rows are to be written as any others are.
+    Refused(Aside),
+}
+
+/// Rows under an id that did not become the table's.
+pub struct Aside {
+    table: Arc<TableInfo>,
+    eval: Arc<EvalContext>,
+    at: Snapshot,
+    left: Vec<TableId>,
+    pages: Option<Scanner>,
+}
+
+impl Aside {
+    fn new(table: &Arc<TableInfo>, eval: &Arc<EvalContext>, at: Snapshot) -> Aside {
+        let (table, eval, left) = (Arc::clone(table), Arc::clone(eval), table.physical_ids());
+        Aside { table, eval, at, left, pages: None }
+    }
+
+    /// The next rows; none at the end.
+    pub async fn next(&mut self) -> Result<Vec<(Row, Handle)>> {
+        loop {
+            let page = match &mut self.pages {
+                Some(pages) => pages.next_page().await?,
+                None => None,
+            };
+            if let Some(page) = page {
+                let row = |pair: KvPair| {
+                    let handle = row::handle_of_row_key(&self.table, &pair.key)?;
+                    Ok((row::decode_row(&self.eval, &self.table, &handle, &pair.value)?, handle))
+                };
+                return page.into_iter().map(row).collect();
+            }
+            let Some(next) = self.left.pop() else { return Ok(Vec::new()) };
+            self.pages = Some(self.at.scan(row::row_range(next), ScanOptions::default()));
+        }
+    }
+}
+
+impl Load {
+    /// Begins to load a table, if it can be done so, with what the statement's transaction has written to it.
+    pub async fn begin(
+        table: &Arc<TableInfo>,
+        eval: &EvalContext,
+        ctx: &Arc<StatementContext>,
+    ) -> Result<Option<Load>> {
+        let Some(catalog) = ctx.catalog.clone().filter(|_| is_possible(table, ctx)) else { return Ok(None) };
+        let is_own = catalog.snapshot().table_by_id(table.id).is_some_and(|(_, known)| {
+            known.change.is_some_and(|change| change.creates && change.server == catalog.server_id())
+        });
+        let since = ctx.client.snapshot(ctx.client.timestamp().await?);
+        if !is_own && !publish::is_empty(table, ctx).await? {
+            return Ok(None);
+        }
+        let target = match is_own {
+            true => Arc::clone(table),
+            false => Arc::new(publish::aside(table, &catalog).await?),
+        };
+        let (target, eval) = (Arc::clone(&target), Arc::new(eval.for_folding()));
+        let encoder = Arc::new(Encoder { target, eval, ctx: Arc::clone(ctx), table: Arc::clone(table) });
+        let mut load = Load {
+            ctx: Arc::clone(ctx),
+            catalog,
+            spaces: encoder.spaces(),
+            encoder,
+            table: Arc::clone(table),
+            _since: since,
+            batch: Vec::new(),
+            encoding: VecDeque::new(),
+            held: ctx.memory.reserve(),
+            rows: 0,
+            begun: Instant::now(),
+        };
+        if let Some(txn) = ctx.txn.begun_transaction() {
+            load.take_over(txn).await?;
+        }
+        Ok(Some(load))
+    }
+
+    /// What was written so far comes along; no two of these rows have a unique key in common.
+    async fn take_over(&mut self, txn: &Transaction) -> Result<()> {
+        let mut chunks = self.encoder.builders();
+        let (old, new) = (self.table.physical_ids(), self.encoder.target.physical_ids());
+        for (old, new) in old.into_iter().zip(new) {
+            let written = txn.scan(row::table_range(old), ScanOptions::default()).await?.collect().await?;
+            for KvPair { key, value } in written {
+                let place = self.encoder.place_of(&key)?;
+                self.rows += u64::from(place == 0);
+                chunks[place].push(&row::key_in(new, &key), &numbered(&value, 0))?;
+            }
+        }
+        txn.undo_writes();
+        self.ctx.effects.forget_changes(self.table.id);
+        self.ctx.charge_writes()?;
+        self.add(chunks.into_iter().map(ChunkBuilder::sorted).collect()).await
+    }
+
+    /// Adds a row, whose number is higher than those before.
+    pub async fn push(&mut self, number: u64, row: Row, handle: Handle) -> Result<()> {
+        self.rows += 1;
+        self.batch.push((number, row, handle));
+        if self.batch.len() >= BATCH_ROWS {
+            self.encode().await?;
+        }
+        Ok(())
+    }
+
+    /// Makes pairs of the rows, beside what makes the next rows.
+    async fn encode(&mut self) -> Result<()> {
+        self.ctx.check_cancelled()?;
+        let (encoder, batch) = (Arc::clone(&self.encoder), std::mem::take(&mut self.batch));
+        let threads = std::thread::available_parallelism().map_or(1, usize::from);
+        while self.encoding.len() >= threads {
+            self.next_encoded().await?;
+        }
+        self.encoding.push_back(tokio::task::spawn_blocking(move || encoder.encode(&batch)));
+        Ok(())
+    }
+
+    async fn next_encoded(&mut self) -> Result<()> {
+        let Some(encoding) = self.encoding.pop_front() else { return Ok(()) };
+        let chunks = encoding.await.map_err(|error| Error::internal(error.to_string()))??;
+        self.add(chunks).await
+    }
+
+    async fn add(&mut self, chunks: Vec<Chunk>) -> Result<()> {
+        self.held.grow(chunks.iter().map(Chunk::bytes).sum())?;
+        self.spaces.iter_mut().zip(chunks).for_each(|(space, chunk)| space.add(chunk));
+        if self.held.bytes() > MEMORY_BYTES_MAX.min(self.ctx.memory.quota_bytes() / 3) {
+            for space in &mut self.spaces {
+                spill(&mut space.sorted, space.common, Pace::Straight).await?;
+            }
+            self.held.set(0);
+        }
+        Ok(())
+    }
+
+    /// No more rows come.
+    pub async fn finish(mut self, on_twin: OnTwin) -> Result<Loaded> {
+        self.encode().await?;
+        while !self.encoding.is_empty() {
+            self.next_encoded().await?;
+        }
+        let skipped = self.twins(on_twin).await?;
+        let count = skipped.len() as u64;
+        let ts = self.ctx.client.ingest_timestamp().await?;
+        let at = self.ctx.client.snapshot(ts);
+        let skipped = Arc::new(skipped);
+        for space in std::mem::take(&mut self.spaces) {
+            let (common, skipped) = (space.common, Arc::clone(&skipped));
+            let mut merge = Merge::new(space.sorted, common)?;
+            let next = move || {
+                while let Some(pair) = merge.next()? {
+                    let (pair, number) = split_number(pair)?;
+                    if skipped.is_empty() || !skipped.contains(&number) {
+                        return Ok(Some(pair));
+                    }
+                }
+                Ok(None)
+            };
+            if let Taken::Twice(_) = take_in_all(next, FILE_BYTES, ts, Pace::Straight, &self.ctx).await? {
+                return Err(Error::internal("two rows of a load have the same key"));
+            }
+        }
+        self.held.set(0);
+        let target = &self.encoder.target;
+        if target.id != self.table.id {
+            let patience = PATIENCE.max(self.begun.elapsed() / 10);
+            if !publish::replace(&self.table, target, patience, &self.ctx, &self.catalog).await? {
+                return Ok(Loaded::Refused(Aside::new(target, &self.encoder.eval, at)));
+            }
+        }
+        self.ctx.effects.filled(target.id, self.rows - count);
+        Ok(Loaded::Done { skipped: count })
+    }
+
+    /// The rows that are left out.
+    async fn twins(&mut self, on_twin: OnTwin) -> Result<HashSet<u64>> {
+        let spaces = self.spaces.iter().filter(|space| space.may_have_twins(&self.table));
+        let spaces: Vec<_> = spaces.map(|space| (space.index.clone(), space.open())).collect();
+        if spaces.is_empty() {
+            return Ok(HashSet::new());
+        }
+        let twins = Pace::Straight.run(move || twins::find(spaces)).await?;
+        if twins.is_empty() {
+            return Ok(HashSet::new());
+        }
+        let named_max = if on_twin == OnTwin::Fail { 1 } else { twins::NAMED_MAX };
+        let (encoder, rows) = (Arc::clone(&self.encoder), self.spaces[0].open());
+        let named: Vec<_> = twins.iter().take(named_max).cloned().collect();
+        let errors = move || twins::errors(&named, rows, &encoder.target, &encoder.eval);
+        let errors = Pace::Straight.run(errors).await?;
+        let warnings = &self.ctx.eval.warnings;
+        for error in errors {
+            if on_twin == OnTwin::Fail {
+                return Err(error);
+            }
+            warnings.push(Level::Warning, error.code(), error.to_string());
+        }
+        warnings.add_unkept(twins.len().saturating_sub(named_max) as u64);
+        Ok(twins.into_iter().map(|twin| twin.number).collect())
+    }
+}
+
+fn is_possible(table: &TableInfo, ctx: &StatementContext) -> bool {
+    let txn = &ctx.txn;
+    ctx.client.has(rutile_client::Feature::Files)
+        && !txn.is_explicit()
+        && !txn.is_pessimistic()
+        && !txn.is_serializable()
+        && table.kind == TableKind::Base
+        && !table.id.is_temporary()
+        && table.change.is_none()
+        && table.locks.is_empty()
+        && table.indexes.iter().all(|index| index.state.is_public())
+        && table.columns.iter().all(|column| column.state.is_public())
+        && (table.foreign_keys.is_empty() || !ctx.settings.foreign_key_checks)
+}
+
+/// A value with the number of its row behind it.
+fn numbered(value: &[u8], number: u64) -> Vec<u8> {
+    let mut numbered = Vec::with_capacity(value.len() + NUMBER_LEN);
+    numbered.extend_from_slice(value);
+    numbered.extend_from_slice(&number.to_be_bytes());
+    numbered
+}
+
+/// A pair as it is stored, and the number of its row.
+pub(super) fn split_number(mut pair: KvPair) -> Result<(KvPair, u64)> {
+    let at = pair.value.len().checked_sub(NUMBER_LEN);
+    let at = at.ok_or_else(|| Error::internal("a pair without the number of its row"))?;
+    let number = codec::decode_u64(&mut &pair.value[at..]);
+    pair.value.truncate(at);
+    Ok((pair, number.map_err(|error| Error::internal(error.to_string()))?))
+}
+
+impl Space {
+    fn new(index: Option<Arc<IndexInfo>>, table: &TableInfo) -> Space {
+        let common = match (&table.partitioning, &index) {
+            (Some(_), _) => 1,
+            (None, None) => PREFIX_LEN,
+            (None, Some(_)) => PREFIX_LEN + 8,
+        };
+        Space { index, common, sorted: Vec::new(), last: Some(Bytes::new()) }
+    }
+
+    fn add(&mut self, chunk: Chunk) {
+        if chunk.is_empty() {
+            return;
+        }
+        self.last = match (self.last.take(), chunk.distinct_bounds()) {
+            (Some(before), Some((first, last))) if before < first => Some(last),
+            _ => None,
+        };
+        self.sorted.push(Sorted::Here(chunk));
+    }
+
+    /// Keys that came in order are different.
+    fn may_have_twins(&self, table: &TableInfo) -> bool {
+        let is_unique = match &self.index {
+            Some(index) => index.unique,
+            None => table.primary().is_some_and(|primary| table.is_clustered(primary)),
+        };
+        is_unique && self.last.is_none()
+    }
+
+    /// All pairs, once more.
+    fn open(&self) -> (Vec<Sorted>, usize) {
+        (self.sorted.clone(), self.common)
+    }
+}
+
+/// Makes what is stored of rows.
+struct Encoder {
+    /// Whose ids the keys have.
+    target: Arc<TableInfo>,
+    table: Arc<TableInfo>,
+    eval: Arc<EvalContext>,
+    ctx: Arc<StatementContext>,
+}
+
+impl Encoder {
+    fn spaces(&self) -> Vec<Space> {
+        let entries = self.entry_indexes().map(|index| Space::new(Some(Arc::clone(index)), &self.target));
+        std::iter::once(Space::new(None, &self.target)).chain(entries).collect()
+    }
+
+    fn builders(&self) -> Vec<ChunkBuilder> {
+        self.spaces().iter().map(|space| ChunkBuilder::new(space.common)).collect()
+    }
+
+    fn entry_indexes(&self) -> impl Iterator<Item = &Arc<IndexInfo>> {
+        self.target.indexes.iter().filter(|index| !self.target.is_clustered(index))
+    }
+
+    /// The place among the spaces of what has this key.
+    fn place_of(&self, key: &Bytes) -> Result<usize> {
+        let table = TableInfo { id: row::table_of_key(key), ..TableInfo::clone(&self.target) };
+        if row::row_range(table.id).contains(key) {
+            return Ok(0);
+        }
+        let place = self.entry_indexes().position(|info| index::index_range(&table, info).contains(key));
+        place.map(|place| place + 1).ok_or_else(|| Error::internal("an entry of no index"))
+    }
+
+    fn encode(&self, rows: &[Numbered]) -> Result<Vec<Chunk>> {
+        let mut chunks = self.builders();
+        let router = self.ctx.rules_of(self.table.id).and_then(|rules| rules.router.as_deref());
+        let (eval, target) = (&*self.eval, &*self.target);
+        for (number, row, handle) in rows {
+            let table = match router {
+                Some(router) => router.table_of(eval, target, row)?,
+                None => target,
+            };
+            let value = row::encode_row(eval, target, row)?;
+            chunks[0].push(&row::row_key(table.id, handle), &numbered(&value, *number))?;
+            for (chunk, index) in chunks[1..].iter_mut().zip(self.entry_indexes()) {
+                for seen in Seen::of(table, index, row).rows() {
+                    let entry = index::entry(eval, table, index, seen, handle)?;
+                    chunk.push(&entry.key, &numbered(&entry.value, *number))?;
+                }
+            }
+        }
+        Ok(chunks.into_iter().map(ChunkBuilder::sorted).collect())
+    }
+}

@@ -1,0 +1,134 @@
+//! A new id for the rows of a table: made and filled while nobody knows it, then put in the old one's place in one step.
+//!
+//! Until that step, what is under the new id is noted as garbage: whoever fills it may fail or vanish at any time. Garbage collection
+//! leaves it alone as long as somebody holds a snapshot from before the note.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use rutile_client::ScanOptions;
+
+use rutile_catalog::Catalog;
+use rutile_catalog::model::{Access, Change, TableChange, TableInfo};
+use rutile_catalog::table::{auto_id, row};
+use rutile_error::{Error, Result};
+use rutile_planner::context::StatementContext;
+
+/// The table under an id that nobody knows.
+pub async fn aside(table: &TableInfo, catalog: &Catalog) -> Result<TableInfo> {
+    let mut aside = table.clone();
+    catalog
+        .change(|_, ids| {
+            aside.renumber(ids.take(&aside));
+            Ok(aside.physical_ids().into_iter().map(Change::DropData).collect())
+        })
+        .await?;
+    Ok(aside)
+}
+
+/// Whether a table has no rows that are committed.
+pub async fn is_empty(table: &TableInfo, ctx: &StatementContext) -> Result<bool> {
+    let now = ctx.client.snapshot(ctx.client.timestamp().await?);
+    for id in table.physical_ids() {
+        let options = ScanOptions { limit: Some(1), key_only: true, ..ScanOptions::default() };
+        if !now.scan(row::row_range(id), options).collect().await?.is_empty() {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// Puts `full` in the place of the table, which the statement has found empty. False if that cannot be: the table has been changed, has
+/// rows by now, or is used for longer than `patience`.
+pub async fn replace(
+    table: &Arc<TableInfo>,
+    full: &TableInfo,
+    patience: Duration,
+    ctx: &StatementContext,
+    catalog: &Catalog,
+) -> Result<bool> {
+    let own = catalog.new_change(Access::None);
+    if !close(table, *own, catalog).await? {
+        return Ok(false);
+    }
+    let replaced = replace_closed(table, full, *own, patience, ctx, catalog).await;
+    if !matches!(replaced, Ok(true)) {
+        // Still the same, and held on to again before others may change it.
+        if let Some(used) = ctx.used.get() {
+            used.touch([table]);
+        }
+        catalog.reopen(*own).await?;
+    }
+    replaced
+}
+
+async fn close(table: &TableInfo, own: TableChange, catalog: &Catalog) -> Result<bool> {
+    let mut is_closed = false;
+    catalog
+        .change(|schema, _| {
+            is_closed = false;
+            let Some((database, present)) = schema.table_by_id(table.id) else { return Ok(Vec::new()) };
+            if present.version != table.version || present.change.is_some() || !present.locks.is_empty() {
+                return Ok(Vec::new());
+            }
+            is_closed = true;
+            let closed = TableInfo { change: Some(own), ..TableInfo::clone(present) };
+            Ok(vec![Change::PutTable(database.id, Arc::new(closed))])
+        })
+        .await?;
+    Ok(is_closed)
+}
+
+async fn replace_closed(
+    table: &TableInfo,
+    full: &TableInfo,
+    own: TableChange,
+    patience: Duration,
+    ctx: &StatementContext,
+    catalog: &Catalog,
+) -> Result<bool> {
+    if let Some(used) = ctx.used.get() {
+        used.leave(table.id);
+    }
+    let tables = [table.id];
+    let waited = tokio::select! {
+        waited = catalog.wait_for_users(&tables, patience, &ctx.eval.stage) => waited,
+        () = ctx.cancel.cancelled() => return Err(Error::QueryInterrupted),
+    };
+    match waited {
+        Err(Error::LockWaitTimeout) => return Ok(false),
+        waited => waited?,
+    }
+    if !is_empty(table, ctx).await? {
+        return Ok(false);
+    }
+    go_on_numbering(table, full, ctx).await?;
+    catalog
+        .change(|schema, _| {
+            let (database, present) = schema.table_by_id(table.id).ok_or(Error::SchemaChanged)?;
+            if !present.change.is_some_and(|change| change.is(own)) {
+                return Err(Error::SchemaChanged);
+            }
+            let mut changes = vec![Change::ForgetTable(database.id, table.id)];
+            changes.extend(table.physical_ids().into_iter().map(Change::DropData));
+            changes.extend(full.physical_ids().into_iter().map(Change::KeepData));
+            let full = TableInfo { change: None, ..full.clone() };
+            changes.push(Change::PutTable(database.id, Arc::new(full)));
+            Ok(changes)
+        })
+        .await?;
+    Ok(true)
+}
+
+/// Numbers that the rows have are not given out again under the new id.
+async fn go_on_numbering(table: &TableInfo, full: &TableInfo, ctx: &StatementContext) -> Result<()> {
+    let next = auto_id::peek(&ctx.client, table).await?;
+    if table.auto_column().is_some() && next > 1 {
+        auto_id::rebase(&ctx.client, full.id, next - 1).await?;
+    }
+    let last = auto_id::last_row_id(&ctx.client, table.id).await?;
+    if last > 0 {
+        auto_id::begin_row_ids_above(&ctx.client, full.id, last).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,326 @@
+//! Sorts pairs: chunks that fit in a processor's cache are sorted as they come, and merged at the end. What does not fit in memory is merged
+//! into runs on disk before.
+
+use std::cmp::Ordering;
+use std::collections::BinaryHeap;
+use std::collections::binary_heap::PeekMut;
+use std::fs::File;
+use std::io::{BufWriter, ErrorKind, Write};
+use std::os::unix::fs::FileExt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use rutile_client::KvPair;
+use rutile_expr::background;
+
+use rutile_error::{Error, Result};
+
+/// Pairs are written and read back in frames of about this size.
+const FRAME_BYTES: usize = 256 << 10;
+
+/// An entry of an index of one number, about.
+const PAIR_BYTES_USUAL: usize = 48;
+
+/// A pair in a chunk's bytes: its key, and right behind it its value.
+struct Slot {
+    /// What decides between most keys.
+    head: u128,
+    at: u32,
+    key: u32,
+    value: u32,
+}
+
+/// Pairs that are being gathered.
+pub struct ChunkBuilder {
+    /// What all keys begin with, in bytes.
+    common: usize,
+    data: Vec<u8>,
+    slots: Vec<Slot>,
+}
+
+/// Sorted pairs in memory. A clone goes on from where it was made.
+#[derive(Clone)]
+pub struct Chunk {
+    data: Bytes,
+    slots: Arc<Vec<Slot>>,
+    next: usize,
+}
+
+fn on_disk(error: std::io::Error) -> Error {
+    Error::internal(format!("sorting on disk: {error}"))
+}
+
+/// 16 bytes behind what all keys begin with.
+fn head_of(key: &[u8], common: usize) -> u128 {
+    let rest = key.get(common..).unwrap_or_default();
+    match rest.first_chunk::<16>() {
+        Some(head) => u128::from_be_bytes(*head),
+        None => {
+            let mut head = [0; 16];
+            head[..rest.len()].copy_from_slice(rest);
+            u128::from_be_bytes(head)
+        }
+    }
+}
+
+impl ChunkBuilder {
+    /// For keys that have their first `common` bytes in common.
+    pub fn new(common: usize) -> Self {
+        ChunkBuilder { common, data: Vec::new(), slots: Vec::new() }
+    }
+
+    /// The same, with room for so many pairs.
+    pub fn with_capacity(common: usize, pairs: usize) -> Self {
+        ChunkBuilder {
+            common,
+            data: Vec::with_capacity(pairs * PAIR_BYTES_USUAL),
+            slots: Vec::with_capacity(pairs),
+        }
+    }
+
+    /// Adds a pair.
+    pub fn push(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
+        let at = u32::try_from(self.data.len()).map_err(|_| Error::internal("a chunk is too large"))?;
+        self.slots.push(Slot {
+            head: head_of(key, self.common),
+            at,
+            key: key.len() as u32,
+            value: value.len() as u32,
+        });
+        self.data.extend_from_slice(key);
+        self.data.extend_from_slice(value);
+        Ok(())
+    }
+
+    /// What it takes in memory.
+    pub fn bytes(&self) -> usize {
+        self.data.len() + self.slots.len() * size_of::<Slot>()
+    }
+
+    /// The pairs in the order of their keys.
+    pub fn sorted(mut self) -> Chunk {
+        let data = self.data;
+        let key = |slot: &Slot| &data[slot.at as usize..(slot.at + slot.key) as usize];
+        self.slots.sort_unstable_by(|a, b| a.head.cmp(&b.head).then_with(|| key(a).cmp(key(b))));
+        // Moved while they are in the processor's cache: whoever merges and writes them reads straight on.
+        let mut in_order = Vec::with_capacity(data.len());
+        for slot in &mut self.slots {
+            let at = std::mem::replace(&mut slot.at, in_order.len() as u32) as usize;
+            in_order.extend_from_slice(&data[at..][..slot.key as usize + slot.value as usize]);
+        }
+        Chunk { data: in_order.into(), slots: Arc::new(self.slots), next: 0 }
+    }
+}
+
+impl Chunk {
+    /// What it takes in memory.
+    pub fn bytes(&self) -> usize {
+        self.data.len() + self.slots.len() * size_of::<Slot>()
+    }
+
+    /// Whether there are no pairs.
+    pub fn is_empty(&self) -> bool {
+        self.slots.is_empty()
+    }
+
+    fn key(&self, slot: &Slot) -> Bytes {
+        self.data.slice(slot.at as usize..(slot.at + slot.key) as usize)
+    }
+
+    /// The first and the last key, unless one is there twice.
+    pub fn distinct_bounds(&self) -> Option<(Bytes, Bytes)> {
+        let is_twin = |two: &[Slot]| two[0].head == two[1].head && self.key(&two[0]) == self.key(&two[1]);
+        let (first, last) = (self.slots.first()?, self.slots.last()?);
+        (!self.slots.windows(2).any(is_twin)).then(|| (self.key(first), self.key(last)))
+    }
+
+    fn next(&mut self) -> Option<KvPair> {
+        let slot = self.slots.get(self.next)?;
+        self.next += 1;
+        let middle = (slot.at + slot.key) as usize;
+        Some(KvPair { key: self.key(slot), value: self.data.slice(middle..middle + slot.value as usize) })
+    }
+}
+
+/// Sorted pairs on disk. The file is gone when nobody has it open any more. A clone goes on from where it was made.
+#[derive(Clone)]
+pub struct Run {
+    file: Arc<File>,
+    /// Of the next frame.
+    at: u64,
+    frame: Bytes,
+}
+
+impl Run {
+    fn create() -> std::io::Result<File> {
+        static NEXT: AtomicU64 = AtomicU64::new(0);
+        let name = format!("rutile-sort-{}-{}", std::process::id(), NEXT.fetch_add(1, Relaxed));
+        let path = std::env::temp_dir().join(name);
+        let file = File::options().read(true).write(true).create_new(true).open(&path)?;
+        std::fs::remove_file(&path)?;
+        Ok(file)
+    }
+
+    /// Writes what a merge gives.
+    pub fn write(merge: &mut Merge) -> Result<Run> {
+        let mut file = BufWriter::with_capacity(FRAME_BYTES, Run::create().map_err(on_disk)?);
+        let mut frame = BytesMut::with_capacity(FRAME_BYTES + (4 << 10));
+        loop {
+            let pair = merge.next()?;
+            if frame.len() >= FRAME_BYTES || (pair.is_none() && !frame.is_empty()) {
+                let len = (frame.len() as u64).to_le_bytes();
+                file.write_all(&len).and_then(|()| file.write_all(&frame)).map_err(on_disk)?;
+                frame.clear();
+                background::rest();
+            }
+            let Some(pair) = pair else { break };
+            for bytes in [&pair.key, &pair.value] {
+                frame.put_u32_le(bytes.len() as u32);
+                frame.put_slice(bytes);
+            }
+        }
+        let file = file.into_inner().map_err(|e| on_disk(e.into_error()))?;
+        Ok(Run { file: Arc::new(file), at: 0, frame: Bytes::new() })
+    }
+
+    fn next(&mut self) -> Result<Option<KvPair>> {
+        if self.frame.is_empty() {
+            let mut len = [0; 8];
+            match self.file.read_exact_at(&mut len, self.at) {
+                Err(error) if error.kind() == ErrorKind::UnexpectedEof => return Ok(None),
+                result => result.map_err(on_disk)?,
+            }
+            let mut frame = vec![0; u64::from_le_bytes(len) as usize];
+            self.file.read_exact_at(&mut frame, self.at + len.len() as u64).map_err(on_disk)?;
+            self.at += (len.len() + frame.len()) as u64;
+            self.frame = frame.into();
+        }
+        let mut take = || {
+            let len = self.frame.get_u32_le() as usize;
+            self.frame.split_to(len)
+        };
+        Ok(Some(KvPair { key: take(), value: take() }))
+    }
+}
+
+/// Where sorted pairs are.
+#[derive(Clone)]
+pub enum Sorted {
+    Here(Chunk),
+    OnDisk(Run),
+}
+
+impl Sorted {
+    fn next(&mut self) -> Result<Option<KvPair>> {
+        match self {
+            Sorted::Here(chunk) => Ok(chunk.next()),
+            Sorted::OnDisk(run) => run.next(),
+        }
+    }
+}
+
+struct First {
+    head: u128,
+    pair: KvPair,
+    source: usize,
+}
+
+impl Ord for First {
+    /// The heap's largest is the smallest key.
+    fn cmp(&self, other: &Self) -> Ordering {
+        other.head.cmp(&self.head).then_with(|| other.pair.key.cmp(&self.pair.key))
+    }
+}
+
+impl PartialOrd for First {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for First {
+    fn eq(&self, other: &Self) -> bool {
+        self.cmp(other) == Ordering::Equal
+    }
+}
+
+impl Eq for First {}
+
+/// The pairs of several sorted sources in order.
+pub struct Merge {
+    common: usize,
+    sources: Vec<Sorted>,
+    firsts: BinaryHeap<First>,
+}
+
+impl Merge {
+    /// Of sources whose keys have their first `common` bytes in common.
+    pub fn new(mut sources: Vec<Sorted>, common: usize) -> Result<Merge> {
+        let mut firsts = BinaryHeap::with_capacity(sources.len());
+        for (source, sorted) in sources.iter_mut().enumerate() {
+            if let Some(pair) = sorted.next()? {
+                firsts.push(First { head: head_of(&pair.key, common), pair, source });
+            }
+        }
+        Ok(Merge { common, sources, firsts })
+    }
+
+    /// Of all keys and values, if they are in memory.
+    pub fn bytes(&self) -> Option<usize> {
+        let bytes = |sorted: &Sorted| match sorted {
+            Sorted::Here(chunk) => Some(chunk.data.len()),
+            Sorted::OnDisk(_) => None,
+        };
+        self.sources.iter().map(bytes).sum()
+    }
+
+    /// The next pair.
+    pub fn next(&mut self) -> Result<Option<KvPair>> {
+        let Some(mut first) = self.firsts.peek_mut() else { return Ok(None) };
+        match self.sources[first.source].next()? {
+            Some(pair) => {
+                first.head = head_of(&pair.key, self.common);
+                Ok(Some(std::mem::replace(&mut first.pair, pair)))
+            }
+            None => Ok(Some(PeekMut::pop(first).pair)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn merges_memory_and_disk() {
+        let chunk = |step: usize| {
+            let mut builder = ChunkBuilder::new(1);
+            for i in (0..40_000usize).rev().filter(|i| i % 3 == step) {
+                builder.push(format!("k{i:07}").as_bytes(), i.to_string().as_bytes()).unwrap();
+            }
+            Sorted::Here(builder.sorted())
+        };
+        let run = Run::write(&mut Merge::new(vec![chunk(0), chunk(1)], 1).unwrap()).unwrap();
+        let mut all = Merge::new(vec![Sorted::OnDisk(run), chunk(2)], 1).unwrap();
+        for i in 0..40_000 {
+            let pair = all.next().unwrap().unwrap();
+            assert_eq!(
+                (&pair.key[..], &pair.value[..]),
+                (format!("k{i:07}").as_bytes(), i.to_string().as_bytes())
+            );
+        }
+        assert!(all.next().unwrap().is_none());
+    }
+
+    #[test]
+    fn short_and_long_keys_are_in_order() {
+        let keys: [&[u8]; 6] = [b"p", b"p\0", b"pa", b"paaaaaaaaaaaaaaaaa", b"paaaaaaaaaaaaaaaaab", b"pb"];
+        let mut builder = ChunkBuilder::new(1);
+        keys.iter().rev().for_each(|key| builder.push(key, b"").unwrap());
+        let mut all = Merge::new(vec![Sorted::Here(builder.sorted())], 1).unwrap();
+        for key in keys {
+            assert_eq!(all.next().unwrap().unwrap().key, key);
+        }
+    }
+}

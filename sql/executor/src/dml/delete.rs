@@ -1,0 +1,71 @@
+//! DELETE from one or several tables.
+
+use super::candidates::Candidates;
+use crate::dml;
+use crate::operator::ExecContext;
+use crate::writer::TableWriter;
+use rutile_catalog::table::{Handle, Row, constraint};
+use rutile_error::Result;
+use rutile_planner::plan::DeletePlan;
+
+/// Runs a DELETE; what it did is in the context's effects.
+pub async fn execute(plan: &DeletePlan, ctx: &ExecContext) -> Result<()> {
+    let eval = constraint::dml_context(&ctx.eval, plan.ignore);
+    let mut candidates = Candidates::open(&plan.reader, &plan.targets, ctx)?;
+    while let Some(chunk) = candidates.next().await? {
+        ctx.statement.charge_writes()?;
+        for (at, target) in plan.targets.iter().enumerate() {
+            let rows = chunk.iter().filter_map(|candidate| {
+                let handle = candidate.handles[at].as_ref()?;
+                Some((dml::target_row(target, &candidate.row).to_vec(), handle.clone()))
+            });
+            let mut rows: Vec<(Row, Handle)> = rows.collect();
+            let mut writer = TableWriter::new(&ctx.statement, &eval, &target.table).await?;
+            if dml::may_have_followed(plan.targets.len(), &target.table, ctx) {
+                rows = writer.as_they_are(rows).await?;
+            }
+            delete(&rows, &mut writer, plan.ignore, ctx).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn delete(
+    rows: &[(Row, Handle)],
+    writer: &mut TableWriter<'_>,
+    ignore: bool,
+    ctx: &ExecContext,
+) -> Result<()> {
+    let mut given_up = Vec::new();
+    for (row, handle) in rows {
+        given_up.extend(writer.unique_entries(row, handle)?);
+    }
+    writer.lock_given_up(given_up).await?;
+    if !ignore && !writer.refers_to_itself() {
+        for (row, handle) in rows {
+            writer.delete(row, handle)?;
+        }
+        ctx.statement.effects.add_affected(rows.len() as u64);
+        return writer.settle().await;
+    }
+    let txn = ctx.statement.txn.transaction_for(writer.table().id).await?;
+    for (row, handle) in rows {
+        // It may have gone, or changed, with another one.
+        let row = match writer.refers_to_itself() {
+            true => writer.row_of(handle, row).await?,
+            false => Some(row.clone()),
+        };
+        let Some(row) = row else { continue };
+        let savepoint = txn.savepoint();
+        writer.delete(&row, handle)?;
+        let settled = writer.settle().await;
+        if !ignore {
+            settled?;
+        } else if !dml::ignore_violation(writer.eval(), settled)? {
+            txn.rollback_to(savepoint);
+            continue;
+        }
+        ctx.statement.effects.add_affected(1);
+    }
+    Ok(())
+}

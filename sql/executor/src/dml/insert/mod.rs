@@ -1,0 +1,553 @@
+//! INSERT, with IGNORE and ON DUPLICATE KEY UPDATE; REPLACE shares the way to the row.
+
+mod load;
+
+use self::load::Loading;
+use rutile_expr::context::Level;
+use rutile_expr::convert::assignment::implicit_default;
+use rutile_expr::types::Datum;
+use rutile_expr::{EvalContext, Expr, FieldType, OnBadValue, SqlMode};
+
+use super::candidates::{CHUNK_ROWS, Chunks};
+use super::insert;
+use crate::dml;
+use crate::operator::ExecContext;
+use crate::writer::cascade::RowChange;
+use crate::writer::{Conflict, TableWriter};
+use rutile_catalog::model::{ColumnDefault, ColumnInfo, HandleKind, TableInfo};
+use rutile_catalog::table::constraint;
+use rutile_catalog::table::constraint::{RowAt, Slot};
+use rutile_catalog::table::{Handle, Row, auto_id, index};
+use rutile_error::{Error, Result};
+use rutile_planner::context::StatementContext;
+use rutile_planner::plan::dml::InsertView;
+use rutile_planner::plan::{InsertPlan, InsertSource, InsertValue};
+
+/// Runs an INSERT or REPLACE; what it did is in the context's effects.
+pub async fn execute(plan: &InsertPlan, ctx: &ExecContext) -> Result<()> {
+    let eval = constraint::dml_context(&ctx.eval, plan.ignore);
+    let mut inserter = Inserter::new(plan, ctx, &eval).await?;
+    match &plan.source {
+        InsertSource::Values(rows) => {
+            for chunk in rows.chunks(CHUNK_ROWS) {
+                let mut news = Vec::with_capacity(chunk.len());
+                for values in chunk {
+                    news.push(inserter.row_of_values(values, rows.len() == 1).await?);
+                }
+                inserter.write(news).await?;
+            }
+            inserter.finish_load().await?;
+            if rows.len() > 1 {
+                inserter.set_info();
+            }
+        }
+        InsertSource::Query(query) => {
+            let types: Vec<FieldType> = query.schema.columns.iter().map(|c| c.ty.clone()).collect();
+            let mut chunks = Chunks::open(query, ctx)?;
+            while !chunks.is_over() {
+                let rows = chunks.next().await?;
+                let mut news = Vec::with_capacity(rows.len());
+                for source in rows {
+                    news.push(inserter.row_of_source(source, &types).await?);
+                }
+                inserter.write(news).await?;
+            }
+            inserter.finish_load().await?;
+            inserter.set_info();
+        }
+    }
+    Ok(())
+}
+
+/// A row on its way into the table.
+pub(crate) struct NewRow {
+    pub row: Row,
+    pub handle: Handle,
+    /// The AUTO_INCREMENT value that was generated for it.
+    pub generated: Option<u64>,
+    /// The AUTO_INCREMENT value that was given.
+    given: Option<u64>,
+    /// The source query's columns, for ON DUPLICATE KEY UPDATE.
+    source: Row,
+}
+
+/// Counts for the OK packet's text.
+#[derive(Default)]
+pub(crate) struct Counts {
+    pub records: u64,
+    pub inserted: u64,
+    pub deleted: u64,
+    pub updated: u64,
+}
+
+pub(crate) struct Inserter<'a> {
+    plan: &'a InsertPlan,
+    exec: &'a ExecContext,
+    ctx: &'a StatementContext,
+    pub eval: &'a EvalContext,
+    pub writer: TableWriter<'a>,
+    /// Defaults of columns that the statement does not name, computed once.
+    defaults: Vec<Option<Datum>>,
+    /// What expressions read of columns that get their value later; empty if none reads any.
+    unassigned: Row,
+    pub counts: Counts,
+    row_number: usize,
+    load: Loading,
+    /// The AUTO_INCREMENT column's largest value was generated.
+    at_top: bool,
+}
+
+/// The columns' defaults, if a list of VALUES reads columns. That one has no default is no error here.
+fn unassigned(plan: &InsertPlan, eval: &EvalContext) -> Row {
+    let InsertSource::Values(rows) = &plan.source else { return Row::new() };
+    let reads = |value: &InsertValue| match value {
+        InsertValue::Expr(Expr::Literal { .. } | Expr::Param { .. }) | InsertValue::Default => false,
+        InsertValue::Expr(expr) => !expr.columns().is_empty(),
+    };
+    if !rows.iter().flatten().any(reads) {
+        return Row::new();
+    }
+    let default = |column: &ColumnInfo| match &column.default {
+        _ if column.generated.is_some() && !column.ty.not_null => Datum::Null,
+        ColumnDefault::None => implicit_default(&column.ty),
+        _ => constraint::default_value(eval, column).unwrap_or_default(),
+    };
+    plan.table.columns.iter().map(default).collect()
+}
+
+impl<'a> Inserter<'a> {
+    pub(crate) async fn new(
+        plan: &'a InsertPlan,
+        exec: &'a ExecContext,
+        eval: &'a EvalContext,
+    ) -> Result<Self> {
+        let ctx = &exec.statement;
+        let writer = TableWriter::new(ctx, eval, &plan.table).await?.within(plan.partitions.as_deref());
+        let defaults = vec![None; plan.table.columns.len()];
+        Ok(Inserter {
+            plan,
+            exec,
+            ctx,
+            eval,
+            writer,
+            defaults,
+            unassigned: unassigned(plan, eval),
+            counts: Counts::default(),
+            row_number: 0,
+            load: Loading::of(plan),
+            at_top: false,
+        })
+    }
+
+    pub(crate) fn table(&self) -> &'a TableInfo {
+        &self.plan.table
+    }
+
+    /// `Records: 3  Duplicates: 0  Warnings: 0`
+    pub(crate) fn set_info(&self) {
+        let Counts { records, inserted, deleted, updated } = self.counts;
+        let duplicates = if self.plan.ignore { records - inserted } else { deleted + updated };
+        let warnings = self.eval.warnings.count();
+        self.ctx
+            .effects
+            .set_info(format!("Records: {records}  Duplicates: {duplicates}  Warnings: {warnings}"));
+    }
+
+    /// The row that one list of VALUES makes.
+    async fn row_of_values(&mut self, values: &[InsertValue], single: bool) -> Result<NewRow> {
+        self.row_number += 1;
+        let mut row = self.default_row()?;
+        let mut auto_given = false;
+        let mut late = Vec::new();
+        for (offset, value) in self.plan.columns.iter().zip(values) {
+            let slot = Slot {
+                table: &self.table().name,
+                column: &self.table().columns[*offset],
+                row: self.row_number,
+            };
+            let InsertValue::Expr(expr) = value else {
+                if self.has_expression(*offset) {
+                    late.push(*offset);
+                    continue;
+                }
+                row[*offset] = self.default_of(*offset)?;
+                continue;
+            };
+            let value = dml::value_of(self.eval, expr, &row)?;
+            auto_given |= slot.column.auto_increment;
+            row[*offset] = self.accept(value, expr.field_type(), slot, single)?;
+        }
+        self.compute_defaults(&mut row, &late, single)?;
+        self.finish(row, auto_given, single, Vec::new()).await
+    }
+
+    /// Whether the column's default is an expression.
+    fn has_expression(&self, offset: usize) -> bool {
+        self.plan.defaults.iter().any(|(other, _)| *other == offset)
+    }
+
+    /// Expression defaults of the columns that the statement gives no value, in the table's order; `late`: of these, too.
+    fn compute_defaults(&self, row: &mut Row, late: &[usize], single: bool) -> Result<()> {
+        for (offset, expr) in &self.plan.defaults {
+            if self.plan.columns.contains(offset) && !late.contains(offset) {
+                continue;
+            }
+            let slot = Slot {
+                table: &self.table().name,
+                column: &self.table().columns[*offset],
+                row: self.row_number,
+            };
+            let value = dml::value_of(self.eval, expr, row)?;
+            row[*offset] = self.accept(value, expr.field_type(), slot, single)?;
+        }
+        Ok(())
+    }
+
+    /// Columns without a default get their types' when the statement does not name them, as LOAD DATA has it.
+    pub(crate) fn supply_defaults(&mut self) {
+        for (column, default) in self.plan.table.columns.iter().zip(&mut self.defaults) {
+            if column.default == ColumnDefault::None && column.state.is_public() {
+                *default = Some(implicit_default(&column.ty));
+            }
+        }
+    }
+
+    /// The row that a line of a file makes: values of the columns' own types.
+    pub(crate) async fn row_of_line(&mut self, values: Row) -> Result<NewRow> {
+        self.row_number += 1;
+        let mut row = self.default_row()?;
+        let mut auto_given = false;
+        for (offset, value) in self.plan.columns.iter().zip(values) {
+            auto_given |= self.table().columns[*offset].auto_increment;
+            row[*offset] = value;
+        }
+        self.compute_defaults(&mut row, &[], false)?;
+        self.finish(row, auto_given, false, Vec::new()).await
+    }
+
+    /// The row that a source query's row makes.
+    pub(crate) async fn row_of_source(&mut self, source: Row, types: &[FieldType]) -> Result<NewRow> {
+        self.row_number += 1;
+        let mut row = self.default_row()?;
+        let mut auto_given = false;
+        for ((offset, value), ty) in self.plan.columns.iter().zip(&source).zip(types) {
+            let slot = Slot {
+                table: &self.table().name,
+                column: &self.table().columns[*offset],
+                row: self.row_number,
+            };
+            auto_given |= slot.column.auto_increment;
+            row[*offset] = self.accept(value.clone(), ty, slot, false)?;
+        }
+        self.compute_defaults(&mut row, &[], false)?;
+        let source = if self.plan.on_duplicate.is_empty() { Vec::new() } else { source };
+        self.finish(row, auto_given, false, source).await
+    }
+
+    /// Converts a value; NULL for the AUTO_INCREMENT column asks for a generated one.
+    pub(crate) fn accept(
+        &self,
+        value: Datum,
+        from: &FieldType,
+        slot: Slot<'_>,
+        single: bool,
+    ) -> Result<Datum> {
+        if value.is_null() && slot.column.auto_increment {
+            return Ok(Datum::Null);
+        }
+        let value = constraint::convert(self.eval, value, from, slot)?;
+        constraint::check_null(self.eval, value, slot, single, self.plan.ignore)
+    }
+
+    /// Every column's default; columns that the statement names get NULL until they are assigned.
+    fn default_row(&mut self) -> Result<Row> {
+        let mut row = Vec::with_capacity(self.table().columns.len());
+        for offset in 0..self.table().columns.len() {
+            let named = self.plan.columns.contains(&offset);
+            let quiet = self.table().columns[offset].auto_increment;
+            row.push(if quiet || self.has_expression(offset) {
+                Datum::Null
+            } else if named {
+                self.unassigned.get(offset).cloned().unwrap_or_default()
+            } else {
+                self.default_of(offset)?
+            });
+        }
+        Ok(row)
+    }
+
+    fn default_of(&mut self, offset: usize) -> Result<Datum> {
+        let column = &self.table().columns[offset];
+        if column.auto_increment || column.generated.is_some() {
+            // Their time comes when the row is finished.
+            return Ok(Datum::Null);
+        }
+        if let Some(value) = &self.defaults[offset] {
+            return Ok(value.clone());
+        }
+        let value = if column.state.is_public() {
+            match (&column.default, &self.plan.view) {
+                (ColumnDefault::None, Some(view)) if !self.plan.columns.contains(&offset) => {
+                    self.no_default(view, column)?
+                }
+                _ => constraint::default_value(self.eval, column)?,
+            }
+        } else {
+            constraint::origin_default(self.eval, column)?
+        };
+        self.defaults[offset] = Some(value.clone());
+        Ok(value)
+    }
+
+    /// What a column without a default gets that the view does not show or the statement does not name.
+    fn no_default(&self, view: &InsertView, column: &ColumnInfo) -> Result<Datum> {
+        let error = Error::ViewColumnWithoutDefault { view: view.name.clone() };
+        if self.eval.on_bad_value == OnBadValue::Fail {
+            return Err(error);
+        }
+        self.eval.warnings.push(Level::Warning, error.code(), error.to_string());
+        Ok(implicit_default(&column.ty))
+    }
+
+    /// Whether a row may be written through the view; under IGNORE the others are left out with a warning.
+    async fn meets_view(&self, row: &[Datum]) -> Result<bool> {
+        let Some(view) = &self.plan.view else { return Ok(true) };
+        dml::meets(self.exec, self.eval, &view.checks, &view.name, row, self.plan.ignore).await
+    }
+
+    /// Settles the AUTO_INCREMENT value, the generated columns and the handle.
+    async fn finish(&mut self, mut row: Row, auto_given: bool, single: bool, source: Row) -> Result<NewRow> {
+        let table = self.table();
+        let (mut generated, mut given) = (None, None);
+        if let Some((offset, column)) = table.auto_column() {
+            let zero_is_a_value = self.eval.sql_mode.contains(SqlMode::NO_AUTO_VALUE_ON_ZERO);
+            let number = auto_number(&row[offset]);
+            if number.is_none() || (number == Some(0) && !(zero_is_a_value && auto_given)) {
+                let (increment, first) = self.ctx.settings.auto_increment;
+                let value = auto_id::next_increment(&self.ctx.client, table, increment, first).await?;
+                let value = self.capped(value, &column.ty)?;
+                row[offset] = auto_datum(value, &column.ty)?;
+                generated = Some(value);
+            } else if let Some(value) = number.filter(|v| *v > 0) {
+                auto_id::rebase(&self.ctx.client, table.id, value as u64).await?;
+                given = Some(value as u64);
+            }
+        }
+        let at = RowAt { number: self.row_number, single, ignore: self.plan.ignore };
+        constraint::generate(self.eval, table, self.ctx.generated_of(table.id), &mut row, at)?;
+        let handle = match table.handle {
+            HandleKind::Hidden => Handle::of_i64(auto_id::next_row_id(&self.ctx.client, table.id).await?),
+            HandleKind::Int { .. } | HandleKind::Common => index::handle_of_row(self.eval, table, &row)?
+                .ok_or_else(|| Error::internal("a row has no primary key"))?,
+        };
+        Ok(NewRow { row, handle, generated, given, source })
+    }
+
+    /// At its type's top a counter stays: the value is given out once more, and is a duplicate where it is a unique key; but
+    /// no statement gets it twice, nor a table that was told to begin above it.
+    fn capped(&mut self, value: u64, ty: &FieldType) -> Result<u64> {
+        let top = auto_id::top_of(ty);
+        if value == u64::MAX || (value > top && (self.at_top || self.table().auto_increment > top)) {
+            return Err(Error::AutoIncrementFailed);
+        }
+        self.at_top |= value >= top;
+        Ok(value.min(top))
+    }
+
+    /// Writes rows, in order.
+    pub(crate) async fn write(&mut self, news: Vec<NewRow>) -> Result<()> {
+        if let Loading::Begun(_) = self.load {
+            return self.load_rows(news).await;
+        }
+        self.write_in_transaction(news).await?;
+        self.begin_load().await
+    }
+
+    async fn write_in_transaction(&mut self, mut news: Vec<NewRow>) -> Result<()> {
+        self.ctx.charge_writes()?;
+        if self.plan.ignore {
+            for new in std::mem::take(&mut news) {
+                match dml::ignore_violation(self.eval, self.writer.check_partition(&new.row))? {
+                    true => news.push(new),
+                    false => self.counts.records += 1,
+                }
+            }
+        }
+        let resolves = self.plan.ignore || self.plan.replace || !self.plan.on_duplicate.is_empty();
+        let (keys, rest): (Vec<(Row, Handle)>, Vec<_>) =
+            news.into_iter().map(|n| ((n.row, n.handle), (n.generated, n.given, n.source))).unzip();
+        self.writer.prepare(&keys, resolves).await?;
+        for ((row, handle), (generated, given, source)) in keys.into_iter().zip(rest) {
+            self.counts.records += 1;
+            let new = NewRow { row, handle, generated, given, source };
+            if !self.meets_view(&new.row).await? {
+                continue;
+            }
+            if self.plan.replace {
+                insert::write(self, &new).await?;
+            } else if !self.plan.on_duplicate.is_empty() {
+                self.write_or_update(&new).await?;
+            } else if self.plan.ignore
+                && let Some(conflict) = self.writer.conflict(&new.row, &new.handle)?
+            {
+                let duplicate = index::duplicate(self.table(), conflict.index, &new.row);
+                dml::ignore_violation(self.eval, Err(duplicate))?;
+            } else if self.plan.ignore {
+                self.insert_or_skip(&new).await?;
+            } else {
+                self.insert(&new)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Inserts a row that is believed to be no duplicate.
+    pub(crate) fn insert(&mut self, new: &NewRow) -> Result<()> {
+        self.writer.insert(&new.row, &new.handle)?;
+        self.count_inserted(new);
+        Ok(())
+    }
+
+    fn count_inserted(&mut self, new: &NewRow) {
+        self.counts.inserted += 1;
+        self.ctx.effects.add_affected(1);
+        if let Some(id) = new.generated {
+            self.ctx.effects.set_generated_id(id);
+        }
+        if let Some(id) = new.given {
+            self.ctx.effects.set_stored_id(id);
+        }
+    }
+
+    /// Inserts a row under IGNORE, unless a foreign key forbids it.
+    async fn insert_or_skip(&mut self, new: &NewRow) -> Result<()> {
+        let txn = self.ctx.txn.transaction_for(self.table().id).await?;
+        let savepoint = txn.savepoint();
+        let inserted = self.insert(new);
+        if !dml::ignore_violation(self.eval, inserted)? {
+            txn.rollback_to(savepoint);
+        }
+        Ok(())
+    }
+
+    /// Rows deleted or changed in place of inserting.
+    pub(crate) fn add_affected(&self, rows: u64) {
+        self.ctx.effects.add_affected(rows);
+    }
+
+    async fn write_or_update(&mut self, new: &NewRow) -> Result<()> {
+        match self.writer.conflict(&new.row, &new.handle)? {
+            Some(conflict) => self.update_existing(new, conflict).await,
+            None => self.insert(new),
+        }
+    }
+
+    /// ON DUPLICATE KEY UPDATE of the row in the way: 2 affected rows if it changes, else none (1 if the client counts
+    /// rows found).
+    async fn update_existing(&mut self, new: &NewRow, conflict: Conflict<'a>) -> Result<()> {
+        let table = self.table();
+        let old = self.writer.row_of(&conflict.handle, &new.row).await?;
+        let old = old.ok_or_else(|| Error::internal("an index entry has no row"))?;
+        let columns = table.columns.len();
+        let mut input: Row = old.iter().chain(&new.row).chain(&new.source).cloned().collect();
+        for assignment in &self.plan.on_duplicate {
+            let slot =
+                Slot { table: &table.name, column: &table.columns[assignment.column], row: self.row_number };
+            if slot.column.generated.is_some() {
+                continue;
+            }
+            input[assignment.column] = match &assignment.value {
+                InsertValue::Default => self.default_of(assignment.column)?,
+                InsertValue::Expr(expr) => {
+                    let value = dml::value_of(self.eval, expr, &input)?;
+                    dml::assigned(self.eval, value, expr.field_type(), slot, self.plan.ignore)?
+                }
+            };
+        }
+        let mut changed = input;
+        changed.truncate(columns);
+        if changed == old {
+            self.add_affected(u64::from(self.ctx.settings.found_rows));
+            return Ok(());
+        }
+        if let Some((offset, _)) = table.auto_column()
+            && let Some(id) = auto_number(&changed[offset])
+            && matches!(self.plan.source, InsertSource::Values(_))
+        {
+            self.ctx.effects.set_stored_id(id as u64);
+        }
+        let assigned = |offset| self.plan.on_duplicate.iter().any(|a| a.column == offset);
+        let at = RowAt::changed(self.row_number, self.plan.ignore);
+        dml::complete(self.ctx, self.eval, table, &mut changed, assigned, at)?;
+        if !self.meets_view(&changed).await? {
+            return Ok(());
+        }
+        let new_handle = self.writer.handle_of(&changed, &conflict.handle)?;
+        // Whoever resolves duplicates does not wait for the commit to find them.
+        self.writer.check_now();
+        let mut change = RowChange { old, old_handle: conflict.handle, new: changed, new_handle };
+        change.new_handle = self.writer.handle_after(&change).await?;
+        self.writer.prepare_changes(std::slice::from_ref(&change)).await?;
+        let txn = self.ctx.txn.transaction_for(self.table().id).await?;
+        let savepoint = txn.savepoint();
+        let mut result = self.writer.update(&change.old, &change.old_handle, &change.new, &change.new_handle);
+        if result.is_ok() {
+            result = self.writer.settle().await;
+        }
+        if self.plan.ignore {
+            if !dml::ignore_violation(self.eval, result)? {
+                txn.rollback_to(savepoint);
+                return Ok(());
+            }
+        } else {
+            result?;
+        }
+        self.counts.updated += 1;
+        self.add_affected(2);
+        Ok(())
+    }
+}
+
+/// The AUTO_INCREMENT column's value as a whole number; `None` for NULL.
+fn auto_number(value: &Datum) -> Option<i128> {
+    match value {
+        Datum::Int(v) => Some(i128::from(*v)),
+        Datum::UInt(v) => Some(i128::from(*v)),
+        Datum::Double(v) => Some(*v as i128),
+        _ => None,
+    }
+}
+
+/// A generated value in its column's type.
+fn auto_datum(value: u64, ty: &FieldType) -> Result<Datum> {
+    let datum = match ty {
+        ty if !ty.is_integer() => Some(Datum::Double(value as f64)),
+        ty if ty.unsigned => (value <= ty.unsigned_max()).then_some(Datum::UInt(value)),
+        ty => i64::try_from(value).ok().filter(|v| *v <= ty.signed_range().1).map(Datum::Int),
+    };
+    datum.ok_or(Error::AutoIncrementFailed)
+}
+
+/// Writes one row. Each row deleted counts, and the row inserted; an identical row counts once.
+pub(crate) async fn write(inserter: &mut Inserter<'_>, new: &NewRow) -> Result<()> {
+    while let Some(conflict) = inserter.writer.conflict(&new.row, &new.handle)? {
+        let generated = inserter
+            .table()
+            .auto_column()
+            .is_some_and(|(offset, _)| new.generated.is_some() && conflict.index.columns[0].offset == offset);
+        if generated {
+            // No row gives way to a counter that is used up.
+            return Err(index::duplicate(inserter.table(), conflict.index, &new.row));
+        }
+        let old = inserter.writer.row_of(&conflict.handle, &new.row).await?;
+        let old = old.ok_or_else(|| Error::internal("an index entry has no row"))?;
+        inserter.writer.delete(&old, &conflict.handle)?;
+        if old != new.row {
+            inserter.counts.deleted += 1;
+            inserter.add_affected(1);
+        }
+    }
+    inserter.insert(new)?;
+    inserter.writer.replaced_by(&new.row);
+    inserter.writer.settle().await
+}

@@ -1,0 +1,356 @@
+//! LOAD DATA [LOCAL] INFILE: a file's lines become rows.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use rutile_expr::convert::assignment::implicit_default;
+use rutile_expr::types::{Datum, MysqlType};
+use rutile_expr::{Charset, Collation, EvalContext, Expr, FieldType, OnBadValue};
+use tokio::io::AsyncReadExt;
+use tokio::sync::mpsc;
+
+use super::candidates::CHUNK_ROWS;
+use super::insert::{Inserter, NewRow};
+use super::load_lines::{Field, Line, LineReader, Wanted};
+use crate::dml;
+use crate::into_file::{allowed, reason};
+use crate::operator::ExecContext;
+use rutile_catalog::model::{ColumnDefault, ColumnInfo};
+use rutile_catalog::table::constraint;
+use rutile_catalog::table::constraint::Slot;
+use rutile_error::{Error, Result};
+use rutile_parser::ast::{LoadConflict, LoadData, LoadTarget};
+use rutile_planner::context::StatementContext;
+use rutile_planner::plan::{InsertPlan, InsertSource, InsertTarget};
+
+const READ_SIZE_BYTES: usize = 256 << 10;
+
+/// Runs LOAD DATA; what it did is in the context's effects.
+///
+/// `target`: what is loaded; `defaults`: the table's expression defaults, bound. `set`: the values of the columns that SET names, over a
+/// row of the table and behind it the variables that the statement reads fields into.
+pub async fn execute(
+    load: &LoadData,
+    target: InsertTarget,
+    defaults: Vec<(usize, Expr)>,
+    set: Vec<(usize, Expr)>,
+    ctx: &Arc<StatementContext>,
+) -> Result<()> {
+    let targets = targets_of(load, &target)?;
+    // A client that sends its file cannot be stopped half way: LOCAL goes on after an error, as with IGNORE.
+    let ignore =
+        load.on_conflict == LoadConflict::Ignore || (load.local && load.on_conflict == LoadConflict::Error);
+    let plan = InsertPlan {
+        db: target.db,
+        columns: targets
+            .iter()
+            .filter_map(Target::column)
+            .chain(set.iter().map(|(column, _)| *column))
+            .collect(),
+        source: InsertSource::Values(Vec::new()),
+        defaults,
+        on_duplicate: Vec::new(),
+        ignore,
+        replace: load.on_conflict == LoadConflict::Replace,
+        partitions: target.table.named_partitions(&load.partitions)?,
+        table: target.table,
+        view: target.view,
+    };
+    let mut source = Source::open(load, ctx).await?;
+    let eval = constraint::dml_context(&ctx.eval, ignore);
+    let ty = text_type(load)?;
+    let exec = ExecContext::new(Arc::clone(ctx));
+    let mut loader = Loader {
+        inserter: Inserter::new(&plan, &exec, &eval).await?,
+        eval: &eval,
+        ty,
+        targets,
+        set: &set,
+        variables: vec![Datum::Null; variables_of(load).count()],
+        number: 0,
+    };
+    loader.inserter.supply_defaults();
+    let wanted = wanted(load, &loader.targets, &plan.table.columns)?;
+    let mut lines = LineReader::new(&load.format, wanted, loader.ty.collation.charset());
+    let mut skip_left = load.skip_lines;
+    let mut pending = Vec::with_capacity(CHUNK_ROWS);
+    loop {
+        ctx.check_cancelled()?;
+        let piece = source.next().await?;
+        let at_end = piece.is_none();
+        lines.push(piece.as_deref().unwrap_or_default());
+        while skip_left > 0 && lines.skip_line(at_end) {
+            skip_left -= 1;
+        }
+        while skip_left == 0
+            && let Some(line) = lines.next_line(at_end)
+        {
+            pending.push(loader.row(line).await?);
+            if pending.len() == CHUNK_ROWS {
+                loader.inserter.write(std::mem::take(&mut pending)).await?;
+            }
+        }
+        if at_end {
+            break;
+        }
+    }
+    loader.inserter.write(pending).await?;
+    loader.inserter.finish_load().await?;
+    for (name, value) in variables_of(load).zip(&loader.variables).filter(|_| loader.number > 0) {
+        ctx.eval.user_vars.set(name, value.clone(), loader.ty.clone());
+    }
+    let counts = &loader.inserter.counts;
+    let skipped = counts.records - counts.inserted;
+    let warnings = eval.warnings.count();
+    ctx.effects.set_info(format!(
+        "Records: {}  Deleted: {}  Skipped: {skipped}  Warnings: {warnings}",
+        counts.records, counts.deleted
+    ));
+    Ok(())
+}
+
+/// Without terminators and quotes a field is as long as its column.
+fn wanted(load: &LoadData, targets: &[Target], columns: &[ColumnInfo]) -> Result<Wanted> {
+    if !load.format.fields_terminated.is_empty() || !load.format.enclosed.is_empty() {
+        return Ok(Wanted::Fields(targets.len()));
+    }
+    let width = |target: &Target| match target.column() {
+        Some(offset) => Ok(columns[offset].ty.display_bytes() as usize),
+        None => {
+            let message = "Can't load value from file with fixed size rows to variable".to_owned();
+            Err(Error::Mysql { code: 1409, state: "HY000", message })
+        }
+    };
+    Ok(Wanted::Widths(targets.iter().map(width).collect::<Result<_>>()?))
+}
+
+/// Where a field goes.
+#[derive(Clone, Copy)]
+enum Target {
+    /// The column at this offset.
+    Column(usize),
+    /// The next variable.
+    Variable,
+}
+
+impl Target {
+    fn column(&self) -> Option<usize> {
+        match self {
+            Target::Column(offset) => Some(*offset),
+            Target::Variable => None,
+        }
+    }
+}
+
+/// The variables that fields are read into, in the order of the fields.
+pub fn variables_of(load: &LoadData) -> impl Iterator<Item = &str> {
+    load.columns.iter().filter_map(|target| match target {
+        LoadTarget::UserVar(name) => Some(name.as_str()),
+        LoadTarget::Column(_) => None,
+    })
+}
+
+fn targets_of(load: &LoadData, table: &InsertTarget) -> Result<Vec<Target>> {
+    if load.columns.is_empty() {
+        return Ok(table.listed().map(Target::Column).collect());
+    }
+    let target = |target: &LoadTarget| match target {
+        LoadTarget::UserVar(_) => Ok(Target::Variable),
+        LoadTarget::Column(name) => {
+            let found = table.offset(name).map(Target::Column);
+            found.ok_or_else(|| Error::bad_field(name.clone(), "field list"))
+        }
+    };
+    load.columns.iter().map(target).collect()
+}
+
+/// The type of fields: text in the file's character set.
+pub fn text_type(load: &LoadData) -> Result<FieldType> {
+    let collation = match &load.format.charset {
+        None => Collation::DEFAULT,
+        Some(name) if name.eq_ignore_ascii_case("binary") => Collation::Binary,
+        Some(name) => Charset::from_name(name)?.default_collation(),
+    };
+    Ok(FieldType::varchar(u32::MAX, collation))
+}
+
+/// Makes rows of fields.
+struct Loader<'a> {
+    inserter: Inserter<'a>,
+    eval: &'a EvalContext,
+    ty: FieldType,
+    targets: Vec<Target>,
+    set: &'a [(usize, Expr)],
+    /// What the line's fields gave them.
+    variables: Vec<Datum>,
+    number: usize,
+}
+
+impl Loader<'_> {
+    async fn row(&mut self, line: Line) -> Result<NewRow> {
+        self.number += 1;
+        let mut fields = line.fields.into_iter();
+        let mut values = Vec::with_capacity(self.targets.len() + self.set.len());
+        let mut variable = 0;
+        for target in self.targets.clone() {
+            let field = fields.next();
+            match target {
+                Target::Column(offset) => values.push(self.column_value(offset, field)?),
+                Target::Variable => {
+                    self.variables[variable] = match field {
+                        Some(Field::Value(bytes)) => self.text(bytes)?,
+                        Some(Field::Null) | None => Datum::Null,
+                    };
+                    variable += 1;
+                }
+            }
+        }
+        if line.cut {
+            self.complain(Error::TooManyRecords { row: self.number })?;
+        }
+        if !self.set.is_empty() {
+            self.assign(&mut values)?;
+        }
+        self.inserter.row_of_line(values).await
+    }
+
+    /// What a column gets of its field, or where the line has none for it.
+    fn column_value(&self, offset: usize, field: Option<Field>) -> Result<Datum> {
+        let column = &self.inserter.table().columns[offset];
+        match field {
+            Some(Field::Value(bytes)) => {
+                let slot = self.slot(offset);
+                Ok(constraint::convert(self.eval, self.text(bytes)?, &self.ty, slot)?)
+            }
+            Some(Field::Null) if !column.ty.not_null || column.auto_increment => Ok(Datum::Null),
+            Some(Field::Null) => {
+                if column.ty.tp != MysqlType::Timestamp {
+                    let (column, row) = (column.name.clone(), self.number);
+                    self.complain(Error::NullToNotNull { column, row })?;
+                }
+                self.nothing(column)
+            }
+            None => {
+                self.complain(Error::TooFewRecords { row: self.number })?;
+                match column.default == ColumnDefault::Null || column.auto_increment {
+                    true => Ok(Datum::Null),
+                    false => self.nothing(column),
+                }
+            }
+        }
+    }
+
+    /// A column's value where there is none and NULL will not do. That is no member of an ENUM.
+    fn nothing(&self, column: &ColumnInfo) -> Result<Datum> {
+        match column.ty.tp {
+            MysqlType::Timestamp if column.ty.not_null => constraint::now(self.eval, &column.ty),
+            MysqlType::Enum => Ok(Datum::UInt(0)),
+            _ => Ok(implicit_default(&column.ty)),
+        }
+    }
+
+    fn slot(&self, offset: usize) -> Slot<'_> {
+        let table = self.inserter.table();
+        Slot { table: &table.name, column: &table.columns[offset], row: self.number }
+    }
+
+    /// Appends the values of SET, each computed with those before it.
+    fn assign(&mut self, values: &mut Vec<Datum>) -> Result<()> {
+        let mut row = vec![Datum::Null; self.inserter.table().columns.len()];
+        for (offset, value) in self.targets.iter().filter_map(Target::column).zip(values.iter()) {
+            row[offset] = value.clone();
+        }
+        row.extend(self.variables.iter().cloned());
+        for (offset, expr) in self.set {
+            let value = dml::value_of(self.eval, expr, &row)?;
+            let value = self.inserter.accept(value, expr.field_type(), self.slot(*offset), false)?;
+            row[*offset] = value.clone();
+            values.push(value);
+        }
+        Ok(())
+    }
+
+    fn text(&self, bytes: Vec<u8>) -> Result<Datum> {
+        if self.ty.collation == Collation::Binary {
+            return Ok(Datum::Bytes(bytes));
+        }
+        let charset = self.ty.collation.charset();
+        if charset == Charset::Utf8mb4 {
+            return String::from_utf8(bytes).map(Datum::String).map_err(|bad| {
+                let (charset, text) = (charset.name().to_owned(), valid_start(bad.as_bytes()));
+                Error::InvalidCharacterString { charset, text }
+            });
+        }
+        match charset.decode(&bytes) {
+            Some(text) => Ok(Datum::String(text.into_owned())),
+            None => Err(Error::InvalidCharacterString {
+                charset: charset.name().to_owned(),
+                text: valid_start(&bytes),
+            }),
+        }
+    }
+
+    fn complain(&self, error: Error) -> Result<()> {
+        if self.eval.on_bad_value == OnBadValue::Fail {
+            return Err(error);
+        }
+        self.eval.warnings.push(rutile_expr::context::Level::Warning, error.code(), error.to_string());
+        Ok(())
+    }
+}
+
+/// What stands before the first byte that can begin no character; bytes of broken ones are `?`.
+fn valid_start(bytes: &[u8]) -> String {
+    let mut text = String::new();
+    for chunk in bytes.utf8_chunks() {
+        text.push_str(chunk.valid());
+        let begun = chunk.invalid().iter().take_while(|byte| matches!(byte, 0xc2..=0xf7));
+        let count = begun.count();
+        text.extend(std::iter::repeat_n('?', count));
+        if count < chunk.invalid().len() {
+            break;
+        }
+    }
+    text
+}
+
+/// The file, piece by piece.
+enum Source {
+    Client(mpsc::Receiver<Bytes>),
+    Server(tokio::fs::File),
+}
+
+impl Source {
+    async fn open(load: &LoadData, ctx: &StatementContext) -> Result<Self> {
+        if load.local {
+            let files = ctx.local_files.as_ref().filter(|_| ctx.settings.local_infile);
+            let files = files.ok_or(Error::LocalInfileDisabled)?;
+            return Ok(Source::Client(files.open(&load.path).await?));
+        }
+        let file = tokio::fs::File::open(allowed(&load.path, ctx)?).await;
+        let missing =
+            |error: std::io::Error| Error::FileNotFound { path: load.path.clone(), reason: reason(&error) };
+        let file = file.map_err(missing)?;
+        if file.metadata().await.is_ok_and(|found| found.is_dir()) {
+            let path = &load.path;
+            let message =
+                format!("The file '{path}' must be in the database directory or be readable by all");
+            return Err(Error::Mysql { code: 1085, state: "HY000", message });
+        }
+        Ok(Source::Server(file))
+    }
+
+    /// `None` at the end.
+    async fn next(&mut self) -> Result<Option<Bytes>> {
+        match self {
+            Source::Client(pieces) => Ok(pieces.recv().await),
+            Source::Server(file) => {
+                let mut piece = vec![0; READ_SIZE_BYTES];
+                let read = file.read(&mut piece).await;
+                let read = read.map_err(|e| Error::internal(format!("reading the file: {e}")))?;
+                piece.truncate(read);
+                Ok((read > 0).then(|| piece.into()))
+            }
+        }
+    }
+}

@@ -1,0 +1,457 @@
+//! Lines and fields of a text file as LOAD DATA's FIELDS and LINES clauses describe them.
+//!
+//! What is read of a line are the fields that are wanted, by their terminators and quotes; the rest is skipped up to the next terminator of
+//! lines, whatever quotes it may stand in. So does MySQL, and files rely on it.
+
+use rutile_expr::Charset;
+
+use rutile_parser::ast::LoadFormat;
+
+/// One field of a line.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Field {
+    /// `\N`, or the bare word NULL where fields are enclosed.
+    Null,
+    /// Its bytes, unescaped.
+    Value(Vec<u8>),
+}
+
+/// A line of the file.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Line {
+    /// At most as many as are wanted.
+    pub fields: Vec<Field>,
+    /// There was more in it.
+    pub cut: bool,
+}
+
+/// What a line is to give.
+pub enum Wanted {
+    /// So many fields, which terminators tell apart.
+    Fields(usize),
+    /// Fields of so many bytes.
+    Widths(Vec<usize>),
+}
+
+/// Cuts a stream of bytes into lines of fields.
+pub struct LineReader<'a> {
+    format: &'a LoadFormat,
+    wanted: Wanted,
+    /// The file's, if a byte of its characters may look like a terminator.
+    charset: Option<Charset>,
+    lines_terminated: &'a [u8],
+    /// Bytes that are what they are wherever they stand in a field.
+    plain: [bool; 256],
+    buffer: Vec<u8>,
+    /// Where the next line begins in the buffer.
+    at: usize,
+    /// A line that did not end in the buffer is not looked at again before the buffer is so long.
+    retry_bytes: usize,
+}
+
+/// A field or line that goes on beyond the buffer.
+struct Incomplete;
+
+type Step<T> = Result<T, Incomplete>;
+
+/// A place in the buffer, moving forwards.
+struct Cursor<'a> {
+    bytes: &'a [u8],
+    at: usize,
+    /// The file ends where the bytes end.
+    at_end: bool,
+}
+
+impl Cursor<'_> {
+    /// The next byte; `None` at the end of the file.
+    fn next(&mut self) -> Step<Option<u8>> {
+        match self.bytes.get(self.at) {
+            Some(byte) => {
+                self.at += 1;
+                Ok(Some(*byte))
+            }
+            None if self.at_end => Ok(None),
+            None => Err(Incomplete),
+        }
+    }
+
+    /// Takes `text` if it comes next.
+    fn eat(&mut self, text: &[u8]) -> Step<bool> {
+        let rest = &self.bytes[self.at..];
+        let begins = rest.first().is_none_or(|byte| Some(byte) == text.first());
+        if text.is_empty() || !begins || !rest.starts_with(&text[..text.len().min(rest.len())]) {
+            return Ok(false);
+        }
+        match rest.len() < text.len() {
+            true if self.at_end => Ok(false),
+            true => Err(Incomplete),
+            false => {
+                self.at += text.len();
+                Ok(true)
+            }
+        }
+    }
+
+    /// Whether this byte comes next, which stays.
+    fn sees(&self, byte: u8) -> Step<bool> {
+        match self.bytes.get(self.at) {
+            Some(next) => Ok(*next == byte),
+            None if self.at_end => Ok(false),
+            None => Err(Incomplete),
+        }
+    }
+}
+
+impl<'a> LineReader<'a> {
+    /// A reader of this format.
+    pub fn new(format: &'a LoadFormat, wanted: Wanted, charset: Charset) -> Self {
+        // Where lines end as fields do, they end with the last field that is wanted.
+        let same = format.lines_terminated == format.fields_terminated;
+        let hides_ascii = charset.char_bytes_max() > 1 && charset.char_bytes_min() == 1 && !charset.is_utf8();
+        let charset = hides_ascii.then_some(charset);
+        let texts = [&format.lines_terminated, &format.fields_terminated, &format.escaped, &format.enclosed];
+        let mut plain = [true; 256];
+        texts.iter().filter_map(|text| text.first()).for_each(|byte| plain[usize::from(*byte)] = false);
+        if charset.is_some() {
+            plain[128..].fill(false);
+        }
+        LineReader {
+            format,
+            wanted,
+            charset,
+            lines_terminated: if same { &[] } else { &format.lines_terminated },
+            plain,
+            buffer: Vec::new(),
+            at: 0,
+            retry_bytes: 0,
+        }
+    }
+
+    /// Appends more of the file.
+    pub fn push(&mut self, bytes: &[u8]) {
+        self.buffer.drain(..self.at);
+        self.at = 0;
+        self.buffer.extend_from_slice(bytes);
+    }
+
+    /// The next line; `None` if more of the file is needed, or at its end.
+    pub fn next_line(&mut self, at_end: bool) -> Option<Line> {
+        self.step(at_end, |reader, cursor| reader.line(cursor))
+    }
+
+    /// Leaves a line out, if there is one.
+    pub fn skip_line(&mut self, at_end: bool) -> bool {
+        let skip = |reader: &Self, cursor: &mut Cursor<'_>| match reader.lines_terminated.is_empty() {
+            true => Ok(reader.line(cursor)?.is_some()),
+            false => Ok(reader.rest_of_line(cursor)?.is_some()),
+        };
+        self.step(at_end, |reader, cursor| Ok(skip(reader, cursor)?.then_some(()))).is_some()
+    }
+
+    fn step<T>(
+        &mut self,
+        at_end: bool,
+        read: impl FnOnce(&Self, &mut Cursor<'_>) -> Step<Option<T>>,
+    ) -> Option<T> {
+        if !at_end && self.buffer.len() < self.retry_bytes {
+            return None;
+        }
+        let mut cursor = Cursor { bytes: &self.buffer, at: self.at, at_end };
+        match read(self, &mut cursor) {
+            Ok(found) => {
+                (self.at, self.retry_bytes) = (cursor.at, 0);
+                found
+            }
+            Err(Incomplete) => {
+                self.retry_bytes = (self.buffer.len() - self.at) * 2;
+                None
+            }
+        }
+    }
+
+    fn line(&self, cursor: &mut Cursor<'_>) -> Step<Option<Line>> {
+        let prefix = &self.format.lines_starting;
+        while !prefix.is_empty() && !cursor.eat(prefix)? {
+            if cursor.next()?.is_none() {
+                return Ok(None);
+            }
+        }
+        let (fields, mut cut, ended) = match &self.wanted {
+            Wanted::Fields(count) => self.separated(*count, cursor)?,
+            Wanted::Widths(widths) => self.fixed(widths, cursor)?,
+        };
+        if fields.is_empty() {
+            return Ok(None);
+        }
+        if !ended && !self.lines_terminated.is_empty() {
+            cut |= self.rest_of_line(cursor)? == Some(true);
+        }
+        Ok(Some(Line { fields, cut }))
+    }
+
+    /// Goes behind the next terminator of lines. Answers whether anything stood before it, `None` if there is none.
+    fn rest_of_line(&self, cursor: &mut Cursor<'_>) -> Step<Option<bool>> {
+        let mut cut = false;
+        while !cursor.eat(self.lines_terminated)? {
+            match cursor.next()? {
+                None => return Ok(None),
+                Some(byte) if self.escape() == Some(byte) => {
+                    cursor.next()?;
+                }
+                Some(byte) => cursor.at += self.char_rest(byte, cursor)?,
+            }
+            cut = true;
+        }
+        Ok(Some(cut))
+    }
+
+    fn escape(&self) -> Option<u8> {
+        self.format.escaped.first().copied()
+    }
+
+    /// How many more bytes belong to `byte`, which was read last.
+    fn char_rest(&self, byte: u8, cursor: &Cursor<'_>) -> Step<usize> {
+        let Some(charset) = self.charset.filter(|_| !byte.is_ascii()) else { return Ok(0) };
+        match cursor.bytes.get(cursor.at) {
+            None if !cursor.at_end => Err(Incomplete),
+            _ => Ok(charset.bound_bytes(&cursor.bytes[cursor.at - 1..]) - 1),
+        }
+    }
+
+    /// Fields between terminators: the fields, that nothing more is known to follow, and whether the line has ended.
+    fn separated(&self, count: usize, cursor: &mut Cursor<'_>) -> Step<(Vec<Field>, bool, bool)> {
+        let mut fields = Vec::with_capacity(count);
+        let mut ended = false;
+        while fields.len() < count && !ended {
+            if cursor.at_end && cursor.at == cursor.bytes.len() {
+                return Ok((fields, false, true));
+            }
+            let (field, ends_line) = self.field(cursor)?;
+            fields.push(field);
+            ended = ends_line;
+        }
+        Ok((fields, false, ended))
+    }
+
+    /// A field, and whether it was the line's last.
+    fn field(&self, cursor: &mut Cursor<'_>) -> Step<(Field, bool)> {
+        let quote = self.format.enclosed.first().copied();
+        let escape = self.escape();
+        let mut value = Vec::new();
+        let mut has_null = false;
+        let mut quoted = false;
+        if let Some(quote) = quote
+            && cursor.sees(quote)?
+        {
+            cursor.at += 1;
+            quoted = true;
+        }
+        let finish = |value: Vec<u8>, quoted: bool, has_null: bool| {
+            let word = quote.is_some() && !quoted && value == b"NULL";
+            if word || has_null && value.len() == 1 { Field::Null } else { Field::Value(value) }
+        };
+        loop {
+            let rest = &cursor.bytes[cursor.at..];
+            let run = rest.iter().position(|byte| !self.plain[usize::from(*byte)]).unwrap_or(rest.len());
+            value.extend_from_slice(&rest[..run]);
+            cursor.at += run;
+            if !quoted {
+                if cursor.eat(self.lines_terminated)? {
+                    return Ok((finish(value, false, has_null), true));
+                }
+                if cursor.eat(&self.format.fields_terminated)? {
+                    return Ok((finish(value, false, has_null), false));
+                }
+            }
+            let Some(byte) = cursor.next()? else {
+                // The closing character is missing: the opening one was none.
+                if quoted {
+                    value.splice(..0, quote);
+                }
+                return Ok((finish(value, false, has_null), true));
+            };
+            // A quote that escapes itself escapes nothing else.
+            if Some(byte) == escape && (escape != quote || cursor.sees(byte)?) {
+                match cursor.next()? {
+                    None => value.push(byte),
+                    Some(escaped) => {
+                        has_null |= escaped == b'N';
+                        value.push(unescaped(escaped));
+                        self.put_rest(escaped, cursor, &mut value)?;
+                    }
+                }
+                continue;
+            }
+            if quoted && Some(byte) == quote {
+                if cursor.sees(byte)? {
+                    cursor.at += 1;
+                } else if cursor.at_end && cursor.at == cursor.bytes.len()
+                    || cursor.eat(self.lines_terminated)?
+                {
+                    return Ok((finish(value, true, has_null), true));
+                } else if cursor.eat(&self.format.fields_terminated)? {
+                    return Ok((finish(value, true, has_null), false));
+                }
+            }
+            value.push(byte);
+            self.put_rest(byte, cursor, &mut value)?;
+        }
+    }
+
+    fn put_rest(&self, byte: u8, cursor: &mut Cursor<'_>, value: &mut Vec<u8>) -> Step<()> {
+        let rest = self.char_rest(byte, cursor)?;
+        value.extend_from_slice(&cursor.bytes[cursor.at..cursor.at + rest]);
+        cursor.at += rest;
+        Ok(())
+    }
+
+    /// Fields of fixed size, of which a line may have fewer: the fields, whether there was more, and whether the line has ended.
+    fn fixed(&self, widths: &[usize], cursor: &mut Cursor<'_>) -> Step<(Vec<Field>, bool, bool)> {
+        let total: usize = widths.iter().sum();
+        let mut row = Vec::with_capacity(total);
+        let mut ended = false;
+        while row.len() < total && !ended {
+            ended = cursor.eat(self.lines_terminated)?;
+            if ended {
+                break;
+            }
+            match cursor.next()? {
+                None if row.is_empty() => return Ok((Vec::new(), false, true)),
+                None => ended = true,
+                Some(byte) if self.escape() == Some(byte) => {
+                    row.push(cursor.next()?.map_or(byte, unescaped));
+                }
+                Some(byte) => row.push(byte),
+            }
+        }
+        let mut rest = &row[..];
+        let mut fields = Vec::with_capacity(widths.len());
+        for width in widths {
+            if rest.is_empty() && !fields.is_empty() {
+                break;
+            }
+            let (field, others) = rest.split_at((*width).min(rest.len()));
+            fields.push(Field::Value(field.to_vec()));
+            rest = others;
+        }
+        Ok((fields, !rest.is_empty(), ended))
+    }
+}
+
+fn unescaped(byte: u8) -> u8 {
+    match byte {
+        b'0' => 0,
+        b'b' => 8,
+        b'n' => b'\n',
+        b'r' => b'\r',
+        b't' => b'\t',
+        b'Z' => 26,
+        other => other,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn value(text: &str) -> Field {
+        Field::Value(text.as_bytes().to_vec())
+    }
+
+    /// All lines, whatever the pieces in which the file comes.
+    fn lines(format: &LoadFormat, text: &[u8]) -> Vec<Vec<Field>> {
+        cut_lines(format, 9, text).into_iter().map(|line| line.fields).collect()
+    }
+
+    fn cut_lines(format: &LoadFormat, wanted: usize, text: &[u8]) -> Vec<Line> {
+        let mut results: Vec<Vec<Line>> = Vec::new();
+        for piece in [1, 2, 3, text.len().max(1)] {
+            let mut reader = LineReader::new(format, Wanted::Fields(wanted), Charset::Utf8mb4);
+            let mut all = Vec::new();
+            for bytes in text.chunks(piece) {
+                reader.push(bytes);
+                while let Some(line) = reader.next_line(false) {
+                    all.push(line);
+                }
+            }
+            reader.push(b"");
+            while let Some(line) = reader.next_line(true) {
+                all.push(line);
+            }
+            results.push(all);
+        }
+        assert!(results.windows(2).all(|w| w[0] == w[1]), "{results:?}");
+        results.remove(0)
+    }
+
+    #[test]
+    fn the_default_format() {
+        let got = lines(&LoadFormat::default(), b"1\ta\\tb\t\\N\n2\t\tc\\\nd");
+        assert_eq!(
+            got,
+            [vec![value("1"), value("a\tb"), Field::Null], vec![value("2"), value(""), value("c\nd")]]
+        );
+    }
+
+    #[test]
+    fn comma_separated_values() {
+        let format = LoadFormat {
+            fields_terminated: b",".to_vec(),
+            enclosed: b"\"".to_vec(),
+            optionally_enclosed: true,
+            lines_terminated: b"\r\n".to_vec(),
+            ..LoadFormat::default()
+        };
+        let got = lines(&format, b"1,\"a,\"\"b\"\"\",NULL\r\n\"NULL\",x\"y,\r\n");
+        assert_eq!(
+            got,
+            [vec![value("1"), value("a,\"b\""), Field::Null], vec![value("NULL"), value("x\"y"), value("")]]
+        );
+    }
+
+    #[test]
+    fn lines_that_start_with_a_mark() {
+        let format = LoadFormat { lines_starting: b"xx".to_vec(), ..LoadFormat::default() };
+        assert_eq!(lines(&format, b"junk xx1\t2\nnone\nxx3\t4\n")[0], [value("1"), value("2")]);
+    }
+
+    #[test]
+    fn what_is_not_wanted_is_skipped_without_regard_to_quotes() {
+        let format = LoadFormat { enclosed: b"\"".to_vec(), ..LoadFormat::default() };
+        let got = cut_lines(&format, 1, b"1\t\"a\nb\"\n2\t\n3");
+        let fields: Vec<_> = got.iter().map(|line| (line.fields.clone(), line.cut)).collect();
+        let expected = [
+            (vec![value("1")], true),
+            (vec![value("b\"")], false),
+            (vec![value("2")], false),
+            (vec![value("3")], false),
+        ];
+        assert_eq!(fields, expected);
+    }
+
+    #[test]
+    fn bytes_of_characters_are_no_terminators() {
+        // 表 is 0x95 0x5C in Shift JIS.
+        let format = LoadFormat::default();
+        let mut reader = LineReader::new(&format, Wanted::Fields(2), Charset::Sjis);
+        reader.push(b"\x95\x5c\t\x95\x5c\n");
+        let field = Field::Value(b"\x95\x5c".to_vec());
+        assert_eq!(reader.next_line(true).unwrap().fields, [field.clone(), field]);
+    }
+
+    #[test]
+    fn fields_of_fixed_size() {
+        let format = LoadFormat { fields_terminated: vec![], ..LoadFormat::default() };
+        let mut reader = LineReader::new(&format, Wanted::Widths(vec![2, 3]), Charset::Utf8mb4);
+        reader.push(b"1 abcd\n2 a\n\n3");
+        let lines: Vec<_> =
+            std::iter::from_fn(|| reader.next_line(true)).map(|line| (line.fields, line.cut)).collect();
+        let expected = [
+            (vec![value("1 "), value("abc")], true),
+            (vec![value("2 "), value("a")], false),
+            (vec![value("")], false),
+            (vec![value("3")], false),
+        ];
+        assert_eq!(lines, expected);
+    }
+}

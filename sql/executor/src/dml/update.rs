@@ -1,0 +1,207 @@
+//! UPDATE of one or several tables.
+
+use rutile_expr::EvalContext;
+use rutile_expr::types::Datum;
+
+use super::candidates::{Candidate, Candidates};
+use crate::dml;
+use crate::operator::ExecContext;
+use crate::writer::TableWriter;
+use crate::writer::cascade::RowChange;
+use rutile_catalog::model::HandleKind;
+use rutile_catalog::table::constraint;
+use rutile_catalog::table::constraint::{RowAt, Slot};
+use rutile_catalog::table::{Handle, Row, index};
+use rutile_error::{Error, Result};
+use rutile_planner::context::StatementContext;
+use rutile_planner::plan::{InsertValue, UpdatePlan};
+
+/// Runs an UPDATE; what it did is in the context's effects.
+pub async fn execute(plan: &UpdatePlan, ctx: &ExecContext) -> Result<()> {
+    let eval = constraint::dml_context(&ctx.eval, plan.ignore);
+    let mut candidates = Candidates::open(&plan.reader, &plan.targets, ctx)?;
+    let (mut matched, mut done, mut number) = (0, 0, 0);
+    while let Some(chunk) = candidates.next().await? {
+        let mut changes: Vec<Vec<RowChange>> = plan.targets.iter().map(|_| Vec::new()).collect();
+        // Rows that trade keys with each other cannot wait for the commit.
+        let alone = number == 0 && chunk.len() == 1 && candidates.is_over();
+        for Candidate { row, handles } in chunk {
+            number += 1;
+            if handles.iter().all(Option::is_none) {
+                continue;
+            }
+            let mut changed = row.clone();
+            assign(plan, &eval, &mut changed, number)?;
+            for (t, handle) in handles.into_iter().enumerate() {
+                let Some(handle) = handle.filter(|_| is_assigned(plan, t)) else { continue };
+                matched += 1;
+                let at = RowAt::changed(number, plan.ignore);
+                let change = change_of(plan, &ctx.statement, &eval, t, (&row, &changed), handle, at)?;
+                if let Some(change) = &change {
+                    // With what the row computes of itself.
+                    let first = plan.targets[t].first_column;
+                    changed[first..first + change.new.len()].clone_from_slice(&change.new);
+                    if !meets_views(plan, ctx, &eval, t, &changed).await? {
+                        continue;
+                    }
+                }
+                changes[t].extend(change);
+            }
+        }
+        ctx.statement.charge_writes()?;
+        for (t, changes) in changes.into_iter().enumerate() {
+            done += apply(plan, ctx, &eval, t, changes, alone).await?;
+        }
+    }
+    ctx.statement.effects.add_affected(if ctx.statement.settings.found_rows { matched } else { done });
+    let warnings = eval.warnings.count();
+    ctx.statement.effects.set_info(format!("Rows matched: {matched}  Changed: {done}  Warnings: {warnings}"));
+    Ok(())
+}
+
+fn is_assigned(plan: &UpdatePlan, target: usize) -> bool {
+    plan.assignments.iter().any(|a| a.target == target)
+}
+
+/// Evaluates the assignments from left to right over the reader's row.
+fn assign(plan: &UpdatePlan, eval: &EvalContext, row: &mut Row, number: usize) -> Result<()> {
+    for assignment in &plan.assignments {
+        let target = &plan.targets[assignment.target];
+        let column = &target.table.columns[assignment.column];
+        if column.generated.is_some() {
+            // `= DEFAULT`: it is computed when the others are known.
+            continue;
+        }
+        let slot = Slot { table: &target.table.name, column, row: number };
+        row[target.first_column + assignment.column] = match &assignment.value {
+            InsertValue::Default => constraint::default_value(eval, column)?,
+            InsertValue::Expr(expr) => {
+                let value = dml::value_of(eval, expr, row)?;
+                dml::assigned(eval, value, expr.field_type(), slot, plan.ignore)?
+            }
+        };
+    }
+    Ok(())
+}
+
+/// Whether a target's changed row may be written through the view it was found by.
+async fn meets_views(
+    plan: &UpdatePlan,
+    ctx: &ExecContext,
+    eval: &EvalContext,
+    t: usize,
+    changed: &[Datum],
+) -> Result<bool> {
+    for check in plan.checks.iter().filter(|check| check.targets.contains(&t)) {
+        if !dml::meets(ctx, eval, [&check.check], &check.view, changed, plan.ignore).await? {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// `None` if the row stays as it is.
+fn change_of(
+    plan: &UpdatePlan,
+    ctx: &StatementContext,
+    eval: &EvalContext,
+    t: usize,
+    (row, changed): (&[Datum], &[Datum]),
+    old_handle: Handle,
+    at: RowAt,
+) -> Result<Option<RowChange>> {
+    let target = &plan.targets[t];
+    let old = dml::target_row(target, row);
+    let new = dml::target_row(target, changed);
+    if old == new {
+        return Ok(None);
+    }
+    let mut new = new.to_vec();
+    let assigned = |offset| plan.assignments.iter().any(|a| a.target == t && a.column == offset);
+    dml::complete(ctx, eval, &target.table, &mut new, assigned, at)?;
+    let new_handle = match target.table.handle {
+        HandleKind::Hidden => old_handle.clone(),
+        HandleKind::Int { .. } | HandleKind::Common => index::handle_of_row(eval, &target.table, &new)?
+            .ok_or_else(|| Error::internal("a row has no primary key"))?,
+    };
+    Ok(Some(RowChange { old: old.to_vec(), old_handle, new, new_handle }))
+}
+
+/// The row may just have been changed under another name of its table: the change is made to what it is now.
+async fn rebase(
+    plan: &UpdatePlan,
+    ctx: &StatementContext,
+    t: usize,
+    writer: &mut TableWriter<'_>,
+    change: &mut RowChange,
+) -> Result<()> {
+    let Some(current) = writer.row_of(&change.old_handle, &change.old).await? else { return Ok(()) };
+    let columns = &plan.targets[t].table.columns;
+    let assigned = |offset| plan.assignments.iter().any(|a| a.target == t && a.column == offset);
+    for (offset, column) in columns.iter().enumerate() {
+        if !assigned(offset) && !column.on_update_now {
+            change.new[offset] = current[offset].clone();
+        }
+    }
+    change.old = current;
+    let table = &plan.targets[t].table;
+    let generated = ctx.generated_of(table.id);
+    constraint::generate(writer.eval(), table, generated, &mut change.new, RowAt::changed(1, plan.ignore))?;
+    Ok(())
+}
+
+/// Writes the changes of one table; answers how many were made.
+async fn apply(
+    plan: &UpdatePlan,
+    ctx: &ExecContext,
+    eval: &EvalContext,
+    t: usize,
+    mut changes: Vec<RowChange>,
+    alone: bool,
+) -> Result<u64> {
+    if changes.is_empty() {
+        return Ok(0);
+    }
+    let target = &plan.targets[t];
+    let writer = TableWriter::new(&ctx.statement, eval, &target.table).await?;
+    let mut writer = writer.within(target.partitions.as_deref());
+    let repeated = plan.targets[..t].iter().any(|other| other.table.id == target.table.id);
+    if repeated || dml::may_have_followed(plan.targets.len(), &target.table, ctx) {
+        for change in &mut changes {
+            rebase(plan, &ctx.statement, t, &mut writer, change).await?;
+        }
+    }
+    if plan.ignore {
+        for change in std::mem::take(&mut changes) {
+            if dml::ignore_violation(eval, writer.check_partition(&change.new))? {
+                changes.push(change);
+            }
+        }
+    }
+    for change in &mut changes {
+        change.new_handle = writer.handle_after(change).await?;
+    }
+    if !alone || plan.ignore {
+        writer.check_now();
+    }
+    writer.prepare_changes(&changes).await?;
+    let txn = ctx.statement.txn.transaction_for(target.table.id).await?;
+    let mut done = 0;
+    let one_by_one = plan.ignore || writer.refers_to_itself();
+    for c in changes {
+        let savepoint = txn.savepoint();
+        let mut result = writer.update(&c.old, &c.old_handle, &c.new, &c.new_handle);
+        if one_by_one && result.is_ok() {
+            result = writer.settle().await;
+        }
+        if !plan.ignore {
+            result?;
+        } else if !dml::ignore_violation(eval, result)? {
+            txn.rollback_to(savepoint);
+            continue;
+        }
+        done += 1;
+    }
+    writer.settle().await?;
+    Ok(done)
+}

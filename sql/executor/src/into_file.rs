@@ -1,0 +1,234 @@
+//! SELECT … INTO OUTFILE and INTO DUMPFILE: rows into a file of the server's, in the form that LOAD DATA reads.
+
+use std::path::{Component, Path, PathBuf};
+
+use arrow::record_batch::RecordBatch;
+use futures::StreamExt;
+use rutile_expr::array;
+use rutile_expr::types::{Charset, FieldType, MysqlType, format};
+use tokio::fs::{File, OpenOptions};
+use tokio::io::{AsyncWriteExt, BufWriter};
+
+use rutile_error::{Error, Result};
+use rutile_parser::ast::LoadFormat;
+use rutile_planner::context::{Rows, StatementContext};
+use rutile_planner::plan::SchemaRef;
+
+/// What follows an escape character with a meaning of its own.
+const ESCAPES: &[u8] = b"ntrb0ZN";
+/// What numbers are written with.
+const NUMBERS: &[u8] = b".0123456789e+-";
+
+/// The file behind a path, if `secure_file_priv` allows it.
+pub fn allowed(path: &str, ctx: &StatementContext) -> Result<PathBuf> {
+    let refused = || Error::OptionPreventsStatement { option: "--secure-file-priv".to_owned() };
+    within(path, ctx.settings.secure_file_priv.as_deref()).ok_or_else(refused)
+}
+
+/// The same for a value of `secure_file_priv`.
+pub fn within(path: &str, directory: Option<&str>) -> Option<PathBuf> {
+    let (path, directory) = (Path::new(path), directory?);
+    let climbs = path.components().any(|component| component == Component::ParentDir);
+    (directory.is_empty() || (!climbs && path.starts_with(directory))).then(|| path.to_owned())
+}
+
+/// Writes rows into a new file and answers how many there were. `format`: `None` is one row, as it is.
+pub async fn write(
+    path: &str,
+    format: Option<&LoadFormat>,
+    schema: &SchemaRef,
+    rows: Rows,
+    ctx: &StatementContext,
+) -> Result<u64> {
+    let types: Vec<&FieldType> = schema.columns.iter().map(|column| &column.ty).collect();
+    let format = format.map(|format| Format::new(format, &types, ctx)).transpose()?;
+    let place = allowed(path, ctx)?;
+    let file = OpenOptions::new().write(true).create_new(true).open(&place).await;
+    let file = file.map_err(|error| match error.kind() {
+        std::io::ErrorKind::AlreadyExists => {
+            Error::Mysql { code: 1086, state: "HY000", message: format!("File '{path}' already exists") }
+        }
+        _ => cannot_write(path, &error),
+    })?;
+    let written = write_rows(BufWriter::new(file), path, format.as_ref(), &types, rows, ctx).await;
+    if written.is_err() {
+        let _ = tokio::fs::remove_file(&place).await;
+    }
+    written
+}
+
+fn cannot_write(path: &str, error: &std::io::Error) -> Error {
+    let message = format!("Can't create/write to file '{path}' ({})", reason(error));
+    Error::Mysql { code: 1, state: "HY000", message }
+}
+
+/// What the operating system says of a file, as MySQL puts it.
+pub fn reason(error: &std::io::Error) -> String {
+    let text = error.to_string();
+    let text = text.split(" (os error").next().unwrap_or_default();
+    format!("OS errno {} - {text}", error.raw_os_error().unwrap_or_default())
+}
+
+async fn write_rows(
+    mut file: BufWriter<File>,
+    path: &str,
+    format: Option<&Format<'_>>,
+    types: &[&FieldType],
+    rows: Rows,
+    ctx: &StatementContext,
+) -> Result<u64> {
+    let mut stream = match rows {
+        Rows::Batches(batches) => futures::stream::iter(batches.into_iter().map(Ok)).boxed(),
+        Rows::Stream(stream) => stream,
+    };
+    let (mut count, mut out) = (0, Vec::new());
+    while let Some(batch) = stream.next().await {
+        ctx.check_cancelled()?;
+        let batch: RecordBatch = batch?;
+        for row in 0..batch.num_rows() {
+            count += 1;
+            let cells = batch.columns().iter().zip(types).map(|(column, ty)| {
+                let value = array::datum_at(column, ty, row);
+                let charset = format.and_then(|format| format.charset).filter(|_| !is_bytes(ty));
+                (!value.is_null()).then(|| match charset {
+                    Some(charset) => charset.encode(&format::to_text(&value, ty)).into_owned(),
+                    None => format::to_bytes(&value, ty),
+                })
+            });
+            match format {
+                Some(format) => format.put_row(cells, types, &mut out),
+                None if count > 1 => {
+                    let message = "Result consisted of more than one row".to_owned();
+                    return Err(Error::Mysql { code: 1172, state: "42000", message });
+                }
+                None => cells.for_each(|cell| out.extend(cell.unwrap_or_else(|| vec![0]))),
+            }
+        }
+        file.write_all(&out).await.map_err(|error| cannot_write(path, &error))?;
+        out.clear();
+    }
+    file.flush().await.map_err(|error| cannot_write(path, &error))?;
+    Ok(count)
+}
+
+/// How fields and lines are told apart.
+struct Format<'a> {
+    format: &'a LoadFormat,
+    charset: Option<Charset>,
+    escape: Option<u8>,
+    /// The first byte of what ends a field, of what encloses it or else ends it, and of what ends a line.
+    field_end: Option<u8>,
+    separator: Option<u8>,
+    line_end: Option<u8>,
+    /// Numbers may hold the separator.
+    escapes_numbers: bool,
+    /// A field's end that reads like a part of a value is not escaped outside quotes.
+    leaves_field_end: bool,
+    /// Without terminators and quotes each field fills the longest value's place with blanks.
+    is_fixed: bool,
+}
+
+impl<'a> Format<'a> {
+    fn new(format: &'a LoadFormat, types: &[&FieldType], ctx: &StatementContext) -> Result<Format<'a>> {
+        let charset = format.charset.as_deref().filter(|name| !name.eq_ignore_ascii_case("binary"));
+        let field_end = format.fields_terminated.first().copied();
+        let separator = format.enclosed.first().copied().or(field_end);
+        let among = |byte: Option<u8>, list: &[u8]| byte.is_some_and(|byte| list.contains(&byte));
+        let numbers = types.iter().any(|ty| !is_text(ty));
+        let texts = types.iter().any(|ty| is_text(ty));
+        let escapes_numbers = among(separator, NUMBERS);
+        let reads_as_escape =
+            format.enclosed.is_empty() && among(separator, ESCAPES) && (texts || escapes_numbers);
+        let bare_numbers = (format.optionally_enclosed || format.enclosed.is_empty()) && numbers;
+        let leaves_field_end = reads_as_escape || bare_numbers && among(field_end, NUMBERS);
+        if leaves_field_end {
+            let message = "First character of the FIELDS TERMINATED string is ambiguous; please use non-optional and \
+                           non-empty FIELDS ENCLOSED BY";
+            ctx.eval.warnings.push(rutile_expr::context::Level::Warning, 1475, message.to_owned());
+        }
+        let escape = format.escaped.first().copied();
+        Ok(Format {
+            format,
+            charset: charset.map(Charset::from_name).transpose()?,
+            escape,
+            field_end,
+            separator,
+            line_end: format.lines_terminated.first().copied().or(field_end),
+            escapes_numbers,
+            leaves_field_end,
+            is_fixed: format.fields_terminated.is_empty() && format.enclosed.is_empty(),
+        })
+    }
+
+    fn put_row(&self, cells: impl Iterator<Item = Option<Vec<u8>>>, types: &[&FieldType], out: &mut Vec<u8>) {
+        out.extend(&self.format.lines_starting);
+        for (position, (cell, ty)) in cells.zip(types).enumerate() {
+            if position > 0 {
+                out.extend(&self.format.fields_terminated);
+            }
+            let width = if self.is_fixed { ty.display_bytes() as usize } else { 0 };
+            let Some(mut cell) = cell else {
+                match self.escape {
+                    _ if self.is_fixed => out.resize(out.len() + width, b' '),
+                    Some(escape) => out.extend([escape, b'N']),
+                    None => out.extend(b"NULL"),
+                }
+                continue;
+            };
+            let quoted =
+                !self.format.enclosed.is_empty() && (!self.format.optionally_enclosed || is_text(ty));
+            let quotes: &[u8] = if quoted { &self.format.enclosed } else { &[] };
+            out.extend(quotes);
+            if self.is_fixed {
+                cell.truncate(width);
+            }
+            match self.escape.filter(|_| is_text(ty) || self.escapes_numbers) {
+                Some(escape) => self.put_escaped(&cell, ty, escape, quoted, out),
+                None => out.extend(&cell),
+            }
+            out.resize(out.len() + width.saturating_sub(cell.len()), b' ');
+            out.extend(quotes);
+        }
+        let ends_line = !self.format.lines_terminated.is_empty();
+        out.extend(if ends_line { &self.format.lines_terminated } else { &self.format.fields_terminated });
+    }
+
+    fn put_escaped(&self, cell: &[u8], ty: &FieldType, escape: u8, quoted: bool, out: &mut Vec<u8>) {
+        let charset = match is_bytes(ty) {
+            true => Charset::Binary,
+            false => self.charset.unwrap_or_else(|| ty.collation.charset()),
+        };
+        let mut at = 0;
+        while at < cell.len() {
+            let length = charset.bound_bytes(&cell[at..]);
+            match length {
+                1 => self.put_byte(cell[at], escape, quoted, out),
+                _ => out.extend(&cell[at..at + length]),
+            }
+            at += length;
+        }
+    }
+
+    fn put_byte(&self, byte: u8, escape: u8, quoted: bool, out: &mut Vec<u8>) {
+        let ends = if quoted { self.separator } else { self.field_end };
+        let is_special = byte == escape || Some(byte) == ends || Some(byte) == self.line_end || byte == 0;
+        if is_special && (quoted || !self.leaves_field_end || Some(byte) != self.field_end) {
+            // After an escape character it could mean something else.
+            let doubled = Some(byte) == self.separator && ESCAPES.contains(&byte);
+            out.push(if doubled { byte } else { escape });
+            out.push(if byte == 0 { b'0' } else { byte });
+        } else {
+            out.push(byte);
+        }
+    }
+}
+
+/// Whether values of this type are bytes in whatever character set.
+fn is_bytes(ty: &FieldType) -> bool {
+    ty.is_binary_string() || ty.tp == MysqlType::Bit
+}
+
+/// Whether MySQL computes values of this type as texts.
+fn is_text(ty: &FieldType) -> bool {
+    !ty.is_numeric() || ty.tp == MysqlType::Bit
+}

@@ -1,0 +1,163 @@
+//! GROUP BY, DISTINCT and aggregate functions, in one stage or in two.
+
+pub(crate) mod window;
+
+use std::sync::Arc;
+
+use ahash::AHashSet;
+use arrow::array::{Array, ArrayRef, UInt32Array};
+use arrow::compute::{concat_batches, take};
+use arrow::datatypes::SchemaRef as ArrowSchemaRef;
+use arrow::record_batch::RecordBatch;
+use arrow::row::{RowConverter, Rows, SortField};
+use futures::{StreamExt, TryStreamExt};
+use rutile_expr::store_plan::aggregate::{Grouping, Stage};
+use rutile_expr::types::field_type::Family;
+use rutile_expr::{Expr, registry};
+
+use super::scan::gather;
+use super::small_input;
+use super::small_input::Read;
+use super::{ExecContext, RowStream};
+use super::{datafusion, filter};
+use crate::operator;
+use rutile_error::{Error, Result};
+use rutile_planner::plan::logical::AggregateCall;
+use rutile_planner::plan::physical::{AggregateNode, PhysicalNode, PhysicalPlan};
+
+pub(crate) fn open(node: &AggregateNode, plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
+    let schema = plan.schema.arrow();
+    if node.group.is_empty() && node.calls.is_empty() {
+        // One group, of which nobody reads anything.
+        let batch = filter::batch(&schema, Vec::new(), 1)?;
+        return Ok(futures::stream::once(async move { Ok(batch) }).boxed());
+    }
+    if node.stage == Stage::Final
+        && let PhysicalNode::Gather(gather) = &node.input.node
+        && let PhysicalNode::Aggregate(partial) = &gather.input.node
+        && gather::runs_here(gather, ctx)?
+    {
+        // Nothing is gained by two stages in one place.
+        let whole = AggregateNode { stage: Stage::Whole, ..partial.clone() };
+        return open(&whole, plan, ctx);
+    }
+    // Zeros of both signs are one value, which the keys of few rows would tell apart.
+    let bytewise = node.group.iter().all(|expr| expr.field_type().family() != Family::Double);
+    if node.calls.is_empty() && node.stage == Stage::Whole && bytewise {
+        return distinct(node, plan, ctx);
+    }
+    grouped(node, plan, ctx, None)
+}
+
+/// Groups without calls: few rows are told apart as one batch.
+fn distinct(node: &AggregateNode, plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
+    let input = operator::open(&node.input, ctx)?;
+    let (node, plan, ctx) = (node.clone(), plan.clone(), ctx.clone());
+    let rows = async move {
+        match small_input::read(input).await? {
+            Read::All(batches) => {
+                let batch = concat_batches(&node.input.schema.arrow(), &batches)?;
+                let distinct = distinct_of(&batch, &node, &plan, &ctx)?;
+                Ok(futures::stream::once(async move { Ok(distinct) }).boxed())
+            }
+            Read::Many(rows) => grouped(&node, &plan, &ctx, Some(rows)),
+        }
+    };
+    Ok(futures::stream::once(rows).try_flatten().boxed())
+}
+
+/// One row of each set of rows with equal keys: the first.
+fn distinct_of(
+    batch: &RecordBatch,
+    node: &AggregateNode,
+    plan: &PhysicalPlan,
+    ctx: &ExecContext,
+) -> Result<RecordBatch> {
+    let values =
+        node.group.iter().map(|expr| Ok(expr.eval(&ctx.eval, batch)?)).collect::<Result<Vec<_>>>()?;
+    let rows = keys(&node.group, &values, batch, ctx)?;
+    let mut seen = AHashSet::with_capacity(rows.num_rows());
+    let first: UInt32Array =
+        (0..rows.num_rows()).filter(|at| seen.insert(rows.row(*at).data())).map(|at| at as u32).collect();
+    let columns = values.iter().map(|value| take(value, &first, None)).collect::<Result<Vec<_>, _>>()?;
+    filter::batch(&plan.schema.arrow(), columns, first.len())
+}
+
+/// What is equal for rows that SQL calls equal. `values` are what the expressions are in the batch.
+pub(crate) fn keys(
+    exprs: &[Expr],
+    values: &[ArrayRef],
+    batch: &RecordBatch,
+    ctx: &ExecContext,
+) -> Result<Rows> {
+    let mut fields = Vec::with_capacity(exprs.len());
+    let mut keys = Vec::with_capacity(exprs.len());
+    for (expr, value) in exprs.iter().zip(values) {
+        let key_expr = registry::sort_key(expr.clone());
+        let key = if key_expr == *expr { Arc::clone(value) } else { key_expr.eval(&ctx.eval, batch)? };
+        fields.push(SortField::new(key.data_type().clone()));
+        keys.push(key);
+    }
+    Ok(RowConverter::new(fields)?.convert_columns(&keys)?)
+}
+
+/// Through the operator; `input` if rows have been looked at already.
+fn grouped(
+    node: &AggregateNode,
+    plan: &PhysicalPlan,
+    ctx: &ExecContext,
+    input: Option<RowStream>,
+) -> Result<RowStream> {
+    let schema = plan.schema.arrow();
+    let grouping = grouping(node, ctx)?;
+    let input_schema = match node.stage {
+        Stage::Final => grouping.partial_schema()?,
+        Stage::Whole | Stage::Partial => node.input.schema.arrow(),
+    };
+    let input = match input {
+        Some(input) => input,
+        None => operator::open(&node.input, ctx)?,
+    };
+    let order = grouping.order().to_vec();
+    let rows = match node.streams {
+        true => grouping.streamed(node.stage, datafusion::batches(input))?.map_err(Error::from).boxed(),
+        false => datafusion::run(
+            grouping.operator(node.stage, datafusion::input(input, input_schema))?,
+            ctx.task(),
+        )?,
+    };
+    if node.stage == Stage::Partial {
+        return Ok(rows);
+    }
+    Ok(rows
+        .map(move |batch| {
+            let batch = batch?;
+            let columns = order.iter().map(|place| Arc::clone(batch.column(*place))).collect();
+            filter::batch(&schema, columns, batch.num_rows())
+        })
+        .boxed())
+}
+
+/// The schema of what a partial stage gives.
+pub(crate) fn partial_schema(node: &AggregateNode, ctx: &ExecContext) -> Result<ArrowSchemaRef> {
+    Ok(grouping(node, ctx)?.partial_schema()?)
+}
+
+fn grouping(node: &AggregateNode, ctx: &ExecContext) -> Result<Grouping> {
+    let calls: Vec<_> = node.calls.iter().map(AggregateCall::resolvable).collect();
+    let rows = rows_below(node)?.schema.arrow();
+    Ok(Grouping::new(&node.group, &calls, &rows, &ctx.eval)?)
+}
+
+/// What gives the rows that are grouped.
+fn rows_below(node: &AggregateNode) -> Result<&PhysicalPlan> {
+    if node.stage != Stage::Final {
+        return Ok(&node.input);
+    }
+    if let PhysicalNode::Gather(gather) = &node.input.node
+        && let PhysicalNode::Aggregate(partial) = &gather.input.node
+    {
+        return Ok(&partial.input);
+    }
+    Err(Error::internal("a final aggregation has no partial one below"))
+}

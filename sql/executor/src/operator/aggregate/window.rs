@@ -1,0 +1,269 @@
+//! Window functions over an input that comes sorted: whole partitions at a time, or as it comes where no function looks ahead.
+//!
+//! The rows of a partition are kept until it can be answered, on disk if they are many. What its functions read of each row stays in memory:
+//! these values alone are put together, the rows pass through as they came.
+
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, UInt32Array};
+use arrow::compute::{concat, take};
+use arrow::record_batch::RecordBatch;
+use datafusion_execution::spill_file::SpillFile;
+use datafusion_physical_plan::SpillManager;
+use datafusion_physical_plan::metrics::{ExecutionPlanMetricsSet, SpillMetrics};
+use futures::StreamExt;
+use rutile_expr::window::{self, Before, Function, Reach, Rows};
+use rutile_expr::{EvalContext, Expr, Reservation, registry};
+
+use crate::operator;
+use crate::operator::filter;
+use crate::operator::{ExecContext, RowStream};
+use rutile_error::{Error, Result};
+use rutile_planner::plan::SchemaRef;
+use rutile_planner::plan::physical::Window;
+
+/// Bytes that a function's answer takes for a row, and the frame it sees.
+const ANSWER_BYTES: usize = 32;
+
+pub(crate) fn open(node: &Window, schema: &SchemaRef, ctx: &ExecContext) -> Result<RowStream> {
+    let input = operator::open(&node.input, ctx)?;
+    let state = (Some(input), Partitions::new(node, schema, ctx)?);
+    let rows = futures::stream::try_unfold(state, |(mut input, mut partitions)| async move {
+        loop {
+            if let Some(batch) = partitions.next_answered().await? {
+                return Ok(Some((batch, (input, partitions))));
+            }
+            let Some(rows) = &mut input else { return Ok(None) };
+            match rows.next().await {
+                Some(batch) => partitions.add(batch?)?,
+                None => {
+                    input = None;
+                    partitions.complete()?;
+                }
+            }
+        }
+    });
+    Ok(rows.boxed())
+}
+
+/// Rows as they came, and the values that are read of them.
+struct Part {
+    count: usize,
+    /// `None` if they are on disk.
+    rows: Option<RecordBatch>,
+    values: Vec<ArrayRef>,
+}
+
+struct Partitions {
+    /// The keys of partitions, those of the order, and the inputs of the functions.
+    read: Vec<Expr>,
+    partition_keys: usize,
+    order_keys: usize,
+    /// How much of a partition must be there for an answer, and how many keys tell it from the rest.
+    reach: Reach,
+    together: usize,
+    functions: Vec<Function>,
+    schema: SchemaRef,
+    eval: Arc<EvalContext>,
+    /// The rows of partitions that may go on.
+    open: Vec<Part>,
+    disk: SpillManager,
+    /// Files with those of them that are on disk, in their order.
+    written: Vec<Arc<dyn SpillFile>>,
+    answered: Answered,
+    /// The partition's keys in the last row that was answered, and how much of it was.
+    last: Option<(Vec<ArrayRef>, Before)>,
+    held: Reservation,
+}
+
+/// Rows of complete partitions, and the functions' answers for them.
+#[derive(Default)]
+struct Answered {
+    parts: std::vec::IntoIter<Part>,
+    written: Option<RowStream>,
+    answers: Vec<ArrayRef>,
+    /// Rows that have been handed on.
+    before: usize,
+    _held: Option<Reservation>,
+}
+
+impl Partitions {
+    fn new(node: &Window, schema: &SchemaRef, ctx: &ExecContext) -> Result<Partitions> {
+        let order_by = node.order_by.iter().map(|key| &key.expr);
+        let keys = node.partition_by.iter().chain(order_by).cloned().map(registry::sort_key);
+        let mut read: Vec<Expr> = keys.collect();
+        let mut functions = Vec::with_capacity(node.calls.len());
+        for call in &node.calls {
+            let function = window::resolve(&ctx.eval, call.function.clone())?;
+            read.extend(function.inputs.iter().cloned());
+            functions.push(function);
+        }
+        let reach = functions.iter().map(Function::reach).max().unwrap_or(Reach::Partition);
+        let partition_keys = node.partition_by.len();
+        let together =
+            if reach == Reach::Partition { partition_keys } else { partition_keys + node.order_by.len() };
+        let metrics = SpillMetrics::new(&ExecutionPlanMetricsSet::new(), 0);
+        Ok(Partitions {
+            read,
+            partition_keys,
+            order_keys: node.order_by.len(),
+            reach,
+            together,
+            functions,
+            schema: Arc::clone(schema),
+            eval: Arc::clone(&ctx.eval),
+            open: Vec::new(),
+            disk: SpillManager::new(ctx.task().runtime_env(), metrics, node.input.schema.arrow()),
+            written: Vec::new(),
+            answered: Answered::default(),
+            last: None,
+            held: ctx.eval.memory.reserve(),
+        })
+    }
+
+    /// Takes more rows in; partitions that are complete now are answered.
+    fn add(&mut self, batch: RecordBatch) -> Result<()> {
+        let count = batch.num_rows();
+        if count == 0 {
+            return Ok(());
+        }
+        let values: Vec<ArrayRef> =
+            self.read.iter().map(|expr| expr.eval(&self.eval, &batch)).collect::<Result<_, _>>()?;
+        let last = self.answerable(count, &values)?;
+        let part = |from: usize, to: usize| Part {
+            count: to - from,
+            rows: Some(batch.slice(from, to - from)),
+            values: values.iter().map(|value| value.slice(from, to - from)).collect(),
+        };
+        if last > 0 {
+            self.keep(part(0, last))?;
+            self.complete()?;
+        } else if let Some(open) = self.open.last()
+            && !follows(&self.last_of(open)?, &values)?
+        {
+            self.complete()?;
+        }
+        if last < count { self.keep(part(last, count)) } else { Ok(()) }
+    }
+
+    /// How many of some rows can be answered without knowing those behind them.
+    fn answerable(&self, count: usize, values: &[ArrayRef]) -> Result<usize> {
+        if self.reach == Reach::Row {
+            return Ok(count);
+        }
+        let together = Rows::new(count, &values[..self.together], &[])?.partitions;
+        Ok(together.last().map_or(0, |last| last.start))
+    }
+
+    /// The keys of the last row, as far as rows with the same ones are answered together.
+    fn last_of(&self, part: &Part) -> Result<Vec<ArrayRef>> {
+        let last = UInt32Array::from(vec![part.count as u32 - 1]);
+        let keys = part.values[..self.together].iter();
+        Ok(keys.map(|key| take(key, &last, None)).collect::<Result<_, _>>()?)
+    }
+
+    fn keep(&mut self, part: Part) -> Result<()> {
+        self.open.push(part);
+        let rows: usize = self.open.iter().map(Part::row_bytes).sum();
+        if rows > self.eval.memory.quota_bytes() / 4 {
+            let rows: Vec<RecordBatch> = self.open.iter_mut().filter_map(|part| part.rows.take()).collect();
+            self.written.extend(self.disk.spill_record_batch_and_finish(&rows, "rows of a window")?);
+        }
+        Ok(self.held.resize(self.open.iter().map(|part| part.bytes(&self.read)).sum())?)
+    }
+
+    /// Runs the functions over the rows that are there.
+    fn complete(&mut self) -> Result<()> {
+        let parts = std::mem::take(&mut self.open);
+        let count = parts.iter().map(|part| part.count).sum();
+        if count == 0 {
+            return Ok(());
+        }
+        let values: usize =
+            parts.iter().flat_map(|part| &part.values).map(|v| v.get_array_memory_size()).sum();
+        let mut held = std::mem::replace(&mut self.held, self.eval.memory.reserve());
+        held.grow(values + count * ANSWER_BYTES * self.functions.len())?;
+        let whole = |place: usize| -> Result<ArrayRef> {
+            let values: Vec<_> = parts.iter().map(|part| &*part.values[place]).collect();
+            Ok(concat(&values)?)
+        };
+        let values = (0..self.read.len()).map(whole).collect::<Result<Vec<_>>>()?;
+        let (partition_by, values) = values.split_at(self.partition_keys);
+        let (order_by, mut values) = values.split_at(self.order_keys);
+        let mut rows = Rows::new(count, partition_by, order_by)?;
+        if let Some((keys, before)) = &self.last
+            && follows(keys, partition_by)?
+        {
+            rows.before = Some(*before);
+        }
+        if self.reach < Reach::Partition {
+            let last = UInt32Array::from(vec![count as u32 - 1]);
+            let keys = partition_by.iter().map(|key| take(key, &last, None)).collect::<Result<_, _>>()?;
+            self.last = Some((keys, rows.answered()));
+        }
+        let mut answers = Vec::with_capacity(self.functions.len());
+        for function in &mut self.functions {
+            let (inputs, others) = values.split_at(function.inputs.len());
+            answers.push(function.eval(&self.eval, inputs, &rows)?);
+            values = others;
+        }
+        let files = std::mem::take(&mut self.written).into_iter();
+        let files =
+            files.map(|file| self.disk.read_spill_as_stream(file, None)).collect::<Result<Vec<_>, _>>()?;
+        let written = futures::stream::iter(files).flatten().map(|batch| batch.map_err(Error::from));
+        let written = Some(written.boxed());
+        self.answered = Answered { parts: parts.into_iter(), written, answers, before: 0, _held: Some(held) };
+        Ok(())
+    }
+
+    /// The next rows of complete partitions, with the answers behind them.
+    async fn next_answered(&mut self) -> Result<Option<RecordBatch>> {
+        let Some(Part { count, rows, .. }) = self.answered.parts.next() else {
+            self.answered = Answered::default();
+            return Ok(None);
+        };
+        let rows = match (rows, &mut self.answered.written) {
+            (Some(rows), _) => rows,
+            (None, Some(written)) => {
+                let rows = written.next().await;
+                rows.ok_or_else(|| Error::internal("rows of a window got lost on disk"))??
+            }
+            (None, None) => return Err(Error::internal("rows of a window are nowhere")),
+        };
+        let before = self.answered.before as u32;
+        self.answered.before += count;
+        let mut columns = rows.columns().to_vec();
+        for answer in &self.answered.answers {
+            // A slice would keep, and count as, the whole.
+            let places = || UInt32Array::from_iter_values(before..before + count as u32);
+            columns.push(if answer.len() == count {
+                Arc::clone(answer)
+            } else {
+                take(answer, &places(), None)?
+            });
+        }
+        filter::batch(&self.schema.arrow(), columns, count).map(Some)
+    }
+}
+
+/// Whether the first of some rows has the keys of the row before it.
+fn follows(before: &[ArrayRef], values: &[ArrayRef]) -> Result<bool> {
+    let pairs = before.iter().zip(values).map(|(a, b)| concat(&[&**a, &*b.slice(0, 1)]));
+    let pairs = pairs.collect::<Result<Vec<_>, _>>()?;
+    Ok(Rows::new(2, &pairs, &[])?.partitions.len() == 1)
+}
+
+impl Part {
+    fn row_bytes(&self) -> usize {
+        self.rows.as_ref().map_or(0, RecordBatch::get_array_memory_size)
+    }
+
+    /// What it holds; values that are columns are parts of the rows, as long as these are here.
+    fn bytes(&self, read: &[Expr]) -> usize {
+        let own =
+            |(expr, _): &(&Expr, &ArrayRef)| self.rows.is_none() || !matches!(expr, Expr::Column { .. });
+        let values =
+            read.iter().zip(&self.values).filter(own).map(|(_, value)| value.get_array_memory_size());
+        values.sum::<usize>() + self.row_bytes()
+    }
+}

@@ -1,0 +1,73 @@
+//! Common table expressions that several places read: computed by the first, kept for the others.
+
+pub(crate) mod recursive;
+
+use std::sync::Arc;
+
+use arrow::record_batch::RecordBatch;
+use datafusion_execution::memory_pool::{MemoryConsumer, MemoryReservation};
+use futures::{StreamExt, TryStreamExt};
+use tokio::sync::OnceCell;
+
+use super::filter;
+use super::{ExecContext, RowStream};
+use crate::operator;
+use rutile_error::{Error, Result};
+use rutile_planner::plan::logical::CteRows;
+use rutile_planner::plan::physical::CteRead;
+use rutile_planner::plan::{CtePlan, PhysicalPlan, SchemaRef};
+
+/// An expression of one execution.
+pub struct Cte {
+    plan: Arc<PhysicalPlan>,
+    rows: OnceCell<Computed>,
+}
+
+struct Computed {
+    batches: Vec<RecordBatch>,
+    /// Their share of the statement's memory, given back with them.
+    _memory: MemoryReservation,
+}
+
+impl Cte {
+    /// Of an execution that has not read it yet.
+    pub fn new(cte: &CtePlan) -> Cte {
+        Cte { plan: Arc::clone(&cte.plan), rows: OnceCell::new() }
+    }
+
+    async fn rows(&self, ctx: &ExecContext) -> Result<&[RecordBatch]> {
+        let computed = self.rows.get_or_try_init(|| async {
+            let memory = MemoryConsumer::new("common table expression")
+                .register(&ctx.task().runtime_env().memory_pool);
+            let mut batches = Vec::new();
+            let mut rows = operator::open(&self.plan, ctx)?;
+            while let Some(batch) = rows.next().await {
+                let batch = batch?;
+                memory.try_grow(batch.get_array_memory_size())?;
+                batches.push(batch);
+            }
+            Ok::<_, rutile_error::Error>(Computed { batches, _memory: memory })
+        });
+        Ok(&computed.await?.batches)
+    }
+}
+
+pub(crate) fn open(read: &CteRead, schema: &SchemaRef, ctx: &ExecContext) -> RowStream {
+    let (read, schema, ctx) = (read.clone(), schema.arrow(), ctx.clone());
+    let batches = async move {
+        let mut chosen = Vec::new();
+        let all = match read.rows_of {
+            CteRows::All(cte) => ctx.ctes[cte].rows(&ctx).await?,
+            CteRows::New(number) => {
+                let new = ctx.new_rows.iter().find(|(other, _)| *other == number);
+                &new.ok_or_else(|| Error::internal("a recursion's rows are read outside it"))?.1
+            }
+        };
+        for batch in all {
+            let columns = read.places.iter().map(|place| Arc::clone(batch.column(*place))).collect();
+            chosen.push(filter::batch(&schema, columns, batch.num_rows()));
+        }
+        Ok::<_, rutile_error::Error>(futures::stream::iter(chosen))
+    };
+    futures::stream::once(batches).try_flatten().boxed()
+}

@@ -1,0 +1,214 @@
+//! WITH RECURSIVE: each step looks at the rows that have come since it last ran, until no step finds any.
+//!
+//! As in MySQL a step goes on until it has caught up with its own rows, before the next one starts; that decides their order, and
+//! which of them a LIMIT leaves. The rows are kept until the last one is found: an endless recursion is an error before it is a result.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use arrow::array::{Array, ArrayRef, BooleanArray};
+use arrow::compute::{concat_batches, filter_record_batch};
+use arrow::record_batch::RecordBatch;
+use futures::{StreamExt, TryStreamExt};
+use rutile_expr::array::{ColumnBuilder, Reader};
+use rutile_expr::convert::assignment;
+use rutile_expr::convert::assignment::Target;
+use rutile_expr::types::field_type::Family;
+use rutile_expr::types::{Datum, FieldType};
+use rutile_expr::{EvalContext, Expr, OnBadValue, Reservation};
+
+use crate::operator;
+use crate::operator::{ExecContext, RowStream};
+use crate::operator::{aggregate, filter, limit};
+use rutile_error::{Error, Result};
+use rutile_planner::plan::physical::Recursion;
+use rutile_planner::plan::schema::OutputColumn;
+use rutile_planner::plan::{PhysicalPlan, SchemaRef};
+
+/// Batches of new rows that are put together once all steps have seen them: many steps make one row each.
+const SMALL_BATCHES_MAX: usize = 1024;
+/// What a remembered row takes beside its bytes.
+const SEEN_ROW_BYTES: usize = 48;
+
+pub(crate) fn open(recursion: &Arc<Recursion>, schema: &SchemaRef, ctx: &ExecContext) -> RowStream {
+    let (recursion, schema, ctx) = (Arc::clone(recursion), Arc::clone(schema), ctx.clone());
+    let rows = async move {
+        let mut found = Found::new(schema, &recursion, &ctx)?;
+        found.run(&recursion, &ctx).await?;
+        let Found { done, recent, held, .. } = found;
+        // What is charged for the rows goes back with the last of them.
+        let rows = done.into_iter().chain(recent).map(move |batch| {
+            let _ = &held;
+            Ok(batch)
+        });
+        Ok::<_, Error>(futures::stream::iter(rows))
+    };
+    futures::stream::once(rows).try_flatten().boxed()
+}
+
+/// The rows so far.
+struct Found {
+    schema: SchemaRef,
+    /// Those that every step has looked at.
+    done: Vec<RecordBatch>,
+    recent: Vec<RecordBatch>,
+    rows: usize,
+    rows_max: usize,
+    /// Keys of all rows, where none may come twice.
+    seen: Option<HashSet<Box<[u8]>>>,
+    /// What conversions are judged under.
+    eval: Arc<EvalContext>,
+    held: Reservation,
+}
+
+impl Found {
+    fn new(schema: SchemaRef, recursion: &Recursion, ctx: &ExecContext) -> Result<Found> {
+        Ok(Found {
+            schema,
+            done: Vec::new(),
+            recent: Vec::new(),
+            rows: 0,
+            rows_max: limit::bounds(&recursion.limit, &ctx.eval)?.fetch(),
+            seen: recursion.distinct.then(HashSet::new),
+            eval: storing(&ctx.eval),
+            held: ctx.statement.memory.reserve(),
+        })
+    }
+
+    async fn run(&mut self, recursion: &Recursion, ctx: &ExecContext) -> Result<()> {
+        let steps_max = ctx.statement.settings.recursion_depth_max;
+        self.take(&recursion.seed, ctx).await?;
+        // How many of the recent batches each step has looked at, and how often it has.
+        let mut progress = vec![(0, 0); recursion.steps.len()];
+        while self.rows < self.rows_max
+            && progress.iter().any(|(looked_at, _)| *looked_at < self.recent.len())
+        {
+            for (step, (looked_at, times)) in recursion.steps.iter().zip(&mut progress) {
+                while *looked_at < self.recent.len() && self.rows < self.rows_max {
+                    *times += 1;
+                    if *times > steps_max {
+                        return Err(Error::RecursionTooDeep { steps: *times });
+                    }
+                    let new = self.recent[*looked_at..].iter().cloned().collect();
+                    *looked_at = self.recent.len();
+                    self.take(step, &ctx.with_new_rows(recursion.number, new)).await?;
+                }
+            }
+            if self.recent.len() > SMALL_BATCHES_MAX
+                && progress.iter().all(|(looked_at, _)| *looked_at == self.recent.len())
+            {
+                self.compact()?;
+                progress.iter_mut().for_each(|(looked_at, _)| *looked_at = 0);
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds what a plan gives.
+    async fn take(&mut self, plan: &PhysicalPlan, ctx: &ExecContext) -> Result<()> {
+        let mut rows = operator::open(plan, ctx)?;
+        while self.rows < self.rows_max
+            && let Some(batch) = rows.next().await
+        {
+            let mut batch = self.converted(&batch?, plan)?;
+            if self.seen.is_some() {
+                batch = self.unseen(batch, ctx)?;
+            }
+            if batch.num_rows() > 0 {
+                self.held.grow(batch.get_array_memory_size())?;
+                self.rows += batch.num_rows();
+                self.recent.push(batch);
+            }
+        }
+        Ok(())
+    }
+
+    /// The rows as the expression's columns hold them.
+    fn converted(&self, batch: &RecordBatch, plan: &PhysicalPlan) -> Result<RecordBatch> {
+        let columns = self.schema.columns.iter().enumerate().map(|(place, column)| {
+            convert(batch.column(place), &plan.schema.columns[place].ty, column, &self.eval)
+        });
+        filter::batch(&self.schema.arrow(), columns.collect::<Result<_>>()?, batch.num_rows())
+    }
+
+    /// The rows that are not there yet.
+    fn unseen(&mut self, batch: RecordBatch, ctx: &ExecContext) -> Result<RecordBatch> {
+        let columns = self.schema.columns.iter().enumerate();
+        let exprs: Vec<Expr> = columns.map(|(i, c)| Expr::column(i, &c.name, c.ty.clone())).collect();
+        let keys = aggregate::keys(&exprs, batch.columns(), &batch, ctx)?;
+        let Some(seen) = &mut self.seen else { return Ok(batch) };
+        let (mut new, mut bytes) = (Vec::with_capacity(batch.num_rows()), 0);
+        for key in &keys {
+            new.push(!seen.contains(key.data()) && seen.insert(key.data().into()));
+            bytes += if new.ends_with(&[true]) { key.data().len() + SEEN_ROW_BYTES } else { 0 };
+        }
+        self.held.grow(bytes)?;
+        Ok(filter_record_batch(&batch, &BooleanArray::from(new))?)
+    }
+
+    /// Makes one batch of the recent ones.
+    fn compact(&mut self) -> Result<()> {
+        let batch = concat_batches(&self.schema.arrow(), &self.recent)?;
+        let before: usize = self.recent.iter().map(RecordBatch::get_array_memory_size).sum();
+        let held = self.held.bytes() - before + batch.get_array_memory_size();
+        self.recent.clear();
+        self.done.push(batch);
+        Ok(self.held.resize(held)?)
+    }
+}
+
+/// Values are stored as INSERT stores them: what does not fit is an error in strict mode, otherwise it is bent, and nobody told.
+fn storing(eval: &Arc<EvalContext>) -> Arc<EvalContext> {
+    let mut context = eval.for_folding();
+    context.on_bad_value = OnBadValue::Warn;
+    if eval.sql_mode.is_strict() {
+        context.on_bad_value = OnBadValue::Fail;
+        context.warnings = Arc::clone(&eval.warnings);
+    }
+    Arc::new(context)
+}
+
+fn convert(
+    array: &ArrayRef,
+    from: &FieldType,
+    column: &OutputColumn,
+    eval: &EvalContext,
+) -> Result<ArrayRef> {
+    let reader = Reader::new(array.as_ref(), from);
+    if fits(&reader, array.len(), from, &column.ty) {
+        return Ok(Arc::clone(array));
+    }
+    let target = Target { column: &column.name, row: 1, field_type: &column.ty };
+    let mut converted = ColumnBuilder::new(&column.ty, array.len());
+    for row in 0..array.len() {
+        converted.push(&assignment::assign(eval, reader.get(row), from, &target)?)?;
+    }
+    Ok(converted.finish())
+}
+
+/// Whether values are what the column holds, as they are.
+fn fits(values: &Reader<'_>, rows: usize, from: &FieldType, to: &FieldType) -> bool {
+    if from.tp != to.tp && !(from.is_string() && to.is_string()) {
+        return false;
+    }
+    match to.family() {
+        Family::Int => from.unsigned == to.unsigned,
+        Family::Double | Family::Json => true,
+        Family::Decimal => from.flen == to.flen && from.decimals == to.decimals,
+        Family::Time | Family::Duration => from.decimals == to.decimals,
+        Family::String => {
+            let short = |value: Datum| match value {
+                Datum::Null => true,
+                Datum::String(text) => {
+                    text.len() <= to.flen as usize || text.chars().count() <= to.flen as usize
+                }
+                Datum::Bytes(bytes) => bytes.len() <= to.flen as usize,
+                _ => false,
+            };
+            from.arrow() == to.arrow()
+                && from.collation == to.collation
+                && (from.flen <= to.flen || (0..rows).all(|row| short(values.get(row))))
+        }
+        Family::Enum | Family::Null => false,
+    }
+}

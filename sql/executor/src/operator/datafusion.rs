@@ -1,0 +1,43 @@
+//! Running one of DataFusion's operators over streams of ours.
+
+use std::sync::Arc;
+
+use arrow::datatypes::SchemaRef;
+use datafusion_common::DataFusionError;
+use datafusion_execution::TaskContext;
+use datafusion_physical_expr_common::sort_expr::PhysicalSortExpr;
+use datafusion_physical_plan::ExecutionPlan;
+use futures::StreamExt;
+use rutile_expr::operator::Batches;
+pub use rutile_expr::operator::{BATCH_ROWS_MAX, sort_context, task_context};
+
+use super::RowStream;
+use rutile_error::{Error, Result};
+
+/// Runs an operator whose inputs were made by [`input`].
+pub fn run(operator: Arc<dyn ExecutionPlan>, task: Arc<TaskContext>) -> Result<RowStream> {
+    let stream = rutile_expr::operator::execute(operator, &task)?;
+    Ok(stream.map(|batch| batch.map_err(Error::from)).boxed())
+}
+
+/// The first rows in an order; see [`rutile_expr::operator::first_rows`].
+pub fn first_rows(
+    rows: RowStream,
+    schema: SchemaRef,
+    ordering: Vec<PhysicalSortExpr>,
+    fetch: Option<usize>,
+    task: &Arc<TaskContext>,
+) -> Result<RowStream> {
+    let sorted = rutile_expr::operator::first_rows(batches(rows), &schema, ordering, fetch, task)?;
+    Ok(sorted.map(|batch| batch.map_err(Error::from)).boxed())
+}
+
+/// A stream as an operator's input. It can be read once.
+pub fn input(stream: RowStream, schema: SchemaRef) -> Arc<dyn ExecutionPlan> {
+    rutile_expr::operator::input(batches(stream), schema)
+}
+
+/// The same rows with DataFusion's errors.
+pub fn batches(rows: RowStream) -> Batches {
+    rows.map(|batch| batch.map_err(DataFusionError::from)).boxed()
+}

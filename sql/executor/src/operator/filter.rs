@@ -1,0 +1,122 @@
+//! Conditions and computed columns over a batch.
+
+use arrow::array::ArrayRef;
+use arrow::datatypes::SchemaRef;
+use arrow::record_batch::RecordBatch;
+use rutile_expr::array::ColumnBuilder;
+use rutile_expr::{EvalContext, Expr, Input};
+
+use super::datafusion::BATCH_ROWS_MAX;
+use rutile_error::{Error, Result};
+
+/// The rows for which all conditions are true. Each condition sees only what those before it let pass.
+pub fn filter(batch: RecordBatch, predicates: &[Expr], eval: &EvalContext) -> Result<RecordBatch> {
+    Ok(rutile_expr::batch::filter(batch, predicates, eval)?)
+}
+
+/// A batch of computed columns.
+pub fn project(
+    input: &RecordBatch,
+    exprs: &[Expr],
+    schema: &SchemaRef,
+    eval: &EvalContext,
+) -> Result<RecordBatch> {
+    Ok(rutile_expr::batch::project(input, exprs, schema, eval)?)
+}
+
+/// What `compute` makes of a batch: of all of it, or of parts that are halved until the statement's memory holds what comes out.
+pub fn in_parts(
+    batch: Result<RecordBatch>,
+    compute: impl Fn(&RecordBatch) -> Result<RecordBatch>,
+) -> impl Iterator<Item = Result<RecordBatch>> {
+    let (mut rest, mut failed) = match batch {
+        Ok(batch) => (Some(batch), None),
+        Err(error) => (None, Some(error)),
+    };
+    let mut rows_max = BATCH_ROWS_MAX;
+    std::iter::from_fn(move || {
+        if let Some(error) = failed.take() {
+            return Some(Err(error));
+        }
+        let batch = rest.take()?;
+        loop {
+            let rows = batch.num_rows().min(rows_max);
+            let part = match rows < batch.num_rows() {
+                true => compute(&batch.slice(0, rows)),
+                false => compute(&batch),
+            };
+            if rows > 1 && part == Err(Error::MemoryQuotaExceeded) {
+                rows_max = rows / 2;
+                continue;
+            }
+            if part.is_ok() && rows < batch.num_rows() {
+                rest = Some(batch.slice(rows, batch.num_rows() - rows));
+            }
+            return Some(part);
+        }
+    })
+}
+
+/// Whether an expression assigns a user variable.
+pub fn assigns(expr: &Expr) -> bool {
+    let mut found = false;
+    expr.visit(&mut |part| {
+        found |= matches!(part, Expr::Call(call) if call.func.name == "setvar");
+        !found
+    });
+    found
+}
+
+/// As [`project`], one row after the other: what a row assigns to a variable is read by the next.
+pub fn project_by_row(
+    input: &RecordBatch,
+    exprs: &[Expr],
+    schema: &SchemaRef,
+    eval: &EvalContext,
+) -> Result<RecordBatch> {
+    let rows = input.num_rows();
+    let mut columns: Vec<_> = exprs.iter().map(|expr| ColumnBuilder::new(expr.field_type(), rows)).collect();
+    for at in 0..rows {
+        let row = input.slice(at, 1);
+        for (expr, column) in exprs.iter().zip(&mut columns) {
+            let value = expr.eval_value(eval, &Input::Batch(&row))?;
+            column.push(&value.get(expr.field_type(), 0))?;
+        }
+    }
+    batch(schema, columns.into_iter().map(|mut column| column.finish()).collect(), rows)
+}
+
+/// A batch that may have no columns and yet has rows.
+pub fn batch(schema: &SchemaRef, arrays: Vec<ArrayRef>, rows: usize) -> Result<RecordBatch> {
+    Ok(rutile_expr::batch::of_arrays(schema, arrays, rows)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use arrow::array::{Array, Int64Array};
+    use arrow::datatypes::{DataType, Field, Schema};
+
+    use super::*;
+
+    #[test]
+    fn a_batch_whose_results_are_too_large_is_computed_in_parts() {
+        let schema = Arc::new(Schema::new(vec![Field::new("a", DataType::Int64, false)]));
+        let input = batch(&schema, vec![Arc::new(Int64Array::from_iter_values(0..100))], 100).unwrap();
+        let compute = |limit: usize| {
+            move |part: &RecordBatch| match part.num_rows() > limit {
+                true => Err(Error::MemoryQuotaExceeded),
+                false => Ok(part.clone()),
+            }
+        };
+        let parts: Vec<RecordBatch> = in_parts(Ok(input.clone()), compute(30)).map(Result::unwrap).collect();
+        assert_eq!(parts.iter().map(RecordBatch::num_rows).collect::<Vec<_>>(), [25, 25, 25, 25]);
+        assert_eq!(arrow::compute::concat_batches(&schema, &parts).unwrap(), input);
+        let parts: Vec<_> = in_parts(Ok(input.clone()), compute(0)).collect();
+        assert_eq!(parts, [Err(Error::MemoryQuotaExceeded)]);
+        let empty = in_parts(Ok(input.slice(0, 0)), compute(30)).next().unwrap().unwrap();
+        assert_eq!(empty.column(0).len(), 0);
+        assert_eq!(in_parts(Err(Error::Deadlock), compute(30)).collect::<Vec<_>>(), [Err(Error::Deadlock)]);
+    }
+}

@@ -1,0 +1,167 @@
+//! Joining with a table by its key: the keys of some outer rows are looked up together, and the rows found are hashed against them.
+
+use std::sync::Arc;
+
+use arrow::datatypes::Schema;
+use arrow::record_batch::RecordBatch;
+use datafusion_common::{JoinSide, JoinType, NullEquality};
+use datafusion_physical_plan::joins::{HashJoinExec, PartitionMode};
+use futures::{StreamExt, TryStreamExt};
+use rutile_expr::Expr;
+use rutile_expr::array::datum_at;
+use rutile_expr::physical::PhysicalExpression;
+use rutile_expr::types::Datum;
+
+use crate::operator;
+use crate::operator::explain::Originals;
+use crate::operator::{ExecContext, RowStream};
+use crate::operator::{datafusion, filter, join};
+use rutile_catalog::model::HandleKind;
+use rutile_error::{Error, Result};
+use rutile_planner::plan::SchemaRef;
+use rutile_planner::plan::logical::JoinKind;
+use rutile_planner::plan::physical::{INDEX_JOIN_OUTER_ROWS_MAX, IndexJoin, PhysicalNode, PhysicalPlan};
+use rutile_planner::plan::range::RangeExpr;
+
+/// Of the first lookup.
+const OUTER_ROWS_MIN: usize = 64;
+
+pub(crate) fn open(node: &IndexJoin, plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
+    let outer = operator::open(&node.outer, ctx)?;
+    let originals = ctx.profile.as_ref().map(|_| Originals::of(&node.inner));
+    let (node, schema, ctx) = (Arc::new(node.clone()), Arc::clone(&plan.schema), ctx.clone());
+    let joined = chunks(outer, node.outer.schema.arrow())
+        .map(move |chunk| join_chunk(&node, chunk?, &schema, originals.as_ref(), &ctx));
+    Ok(joined.try_flatten().boxed())
+}
+
+/// The outer rows in pieces that are worth a lookup, however few each batch has. The first pieces are small: few rows may be
+/// wanted.
+fn chunks(outer: RowStream, schema: arrow::datatypes::SchemaRef) -> RowStream {
+    let state = (outer.fuse(), Vec::<RecordBatch>::new(), OUTER_ROWS_MIN);
+    futures::stream::try_unfold(state, move |(mut outer, mut waiting, size)| {
+        let schema = Arc::clone(&schema);
+        async move {
+            let mut rows: usize = waiting.iter().map(RecordBatch::num_rows).sum();
+            while rows < size {
+                let Some(batch) = outer.next().await else { break };
+                let batch = batch?;
+                rows += batch.num_rows();
+                waiting.push(batch);
+            }
+            if rows == 0 {
+                return Ok(None);
+            }
+            let all = arrow::compute::concat_batches(&schema, &waiting)?;
+            let taken = size.min(rows);
+            let rest = all.slice(taken, rows - taken);
+            let waiting = if rest.num_rows() > 0 { vec![rest] } else { Vec::new() };
+            Ok(Some((all.slice(0, taken), (outer, waiting, (size * 4).min(INDEX_JOIN_OUTER_ROWS_MAX)))))
+        }
+    })
+    .boxed()
+}
+
+fn join_chunk(
+    node: &IndexJoin,
+    chunk: RecordBatch,
+    schema: &SchemaRef,
+    originals: Option<&Originals>,
+    ctx: &ExecContext,
+) -> Result<RowStream> {
+    let mut inner = (*node.inner).clone();
+    set_keys(&mut inner, keys_of(&node.keys, std::slice::from_ref(&chunk), ctx)?)?;
+    if let (Some(profile), Some(originals)) = (&ctx.profile, originals) {
+        profile.add_copy(originals, &inner);
+    }
+    let found = datafusion::input(operator::open(&inner, ctx)?, inner.schema.arrow());
+    let outer = futures::stream::once(async move { Ok(chunk) }).boxed();
+    let outer = datafusion::input(outer, node.outer.schema.arrow());
+    let (of_outer, of_inner) = (node.outer.schema.arrow(), node.inner.schema.arrow());
+    let key = |expr: &Expr, names: &Schema| PhysicalExpression::over(expr.clone(), names, &ctx.eval);
+    let on = node
+        .on
+        .iter()
+        .map(|(outer, inner)| (key(inner, of_inner.as_ref()), key(outer, of_outer.as_ref())))
+        .collect();
+    let inputs = [(&*node.outer, JoinSide::Right), (&*node.inner, JoinSide::Left)];
+    let condition = join::condition(&node.filter, inputs, ctx);
+    let kind = match node.kind {
+        JoinKind::Inner => JoinType::Inner,
+        JoinKind::Left => JoinType::Right,
+        JoinKind::Semi => JoinType::RightSemi,
+        JoinKind::Anti => JoinType::RightAnti,
+        JoinKind::Right | JoinKind::NullAwareAnti | JoinKind::Mark => {
+            return Err(Error::internal("no index join of this kind"));
+        }
+    };
+    let (mode, nulls) = (PartitionMode::CollectLeft, NullEquality::NullEqualsNothing);
+    let operator = HashJoinExec::try_new(found, outer, on, condition, &kind, None, mode, nulls, false)?;
+    let rows = datafusion::run(Arc::new(operator), ctx.task())?;
+    // The operator puts what it found first.
+    let split =
+        if matches!(node.kind, JoinKind::Inner | JoinKind::Left) { node.inner.schema.len() } else { 0 };
+    let schema = schema.arrow();
+    Ok(rows
+        .map(move |batch| {
+            let batch = batch?;
+            let (found, outer) = batch.columns().split_at(split);
+            filter::batch(&schema, outer.iter().chain(found).cloned().collect(), batch.num_rows())
+        })
+        .boxed())
+}
+
+/// What the rows are looked up by; NULL finds nothing.
+pub(crate) fn keys_of(keys: &[Expr], rows: &[RecordBatch], ctx: &ExecContext) -> Result<Vec<Vec<Datum>>> {
+    let mut found: Vec<Vec<Datum>> = Vec::with_capacity(rows.iter().map(RecordBatch::num_rows).sum());
+    for batch in rows {
+        let columns = keys.iter().map(|key| Ok((key.eval(&ctx.eval, batch)?, key.field_type())));
+        let columns = columns.collect::<Result<Vec<_>>>()?;
+        for row in 0..batch.num_rows() {
+            let key: Vec<Datum> = columns.iter().map(|(array, ty)| datum_at(array, ty, row)).collect();
+            // Neighbours are often equal; the ranges made of the keys drop other repetitions.
+            if !key.iter().any(Datum::is_null) && found.last() != Some(&key) {
+                found.push(key);
+            }
+        }
+    }
+    Ok(found)
+}
+
+/// Puts the keys into the reader below a chain of operators.
+pub(crate) fn set_keys(chain: &mut PhysicalPlan, keys: Vec<Vec<Datum>>) -> Result<()> {
+    let (access, index, conditions) = match &mut chain.node {
+        PhysicalNode::Filter { input, .. } | PhysicalNode::Project { input, .. } => {
+            return set_keys(input, keys);
+        }
+        PhysicalNode::Aggregate(aggregate) => return set_keys(&mut aggregate.input, keys),
+        PhysicalNode::Gather(gather) => return set_keys(&mut gather.input, keys),
+        PhysicalNode::TableReader(reader) => (&mut reader.access, None, &mut reader.conditions),
+        PhysicalNode::IndexReader(reader) => {
+            (&mut reader.access, Some(&reader.index), &mut reader.conditions)
+        }
+        PhysicalNode::IndexLookup(reader) => {
+            (&mut reader.access, Some(&reader.index), &mut reader.conditions)
+        }
+        _ => return Err(Error::internal("the side that is looked up is no reader")),
+    };
+    if let Some(read) = &mut access.partitions {
+        let first = match (index, &access.table.handle) {
+            (None, HandleKind::Int { offset }) => Some(*offset),
+            (index, _) => {
+                let index = index.or_else(|| access.table.primary());
+                index.and_then(|index| index.columns.first()).map(|part| part.offset)
+            }
+        };
+        // Only the partitions with these keys are read.
+        if let Some((offset, conditions)) =
+            read.conditions.iter_mut().find(|(offset, _)| Some(*offset) == first)
+        {
+            let ty = &access.table.columns[*offset].ty;
+            let first = keys.iter().filter_map(|key| key.first());
+            conditions.push(RangeExpr::In(first.map(|key| Expr::literal(key.clone(), ty.clone())).collect()));
+        }
+    }
+    conditions.keys = Some(keys);
+    Ok(())
+}

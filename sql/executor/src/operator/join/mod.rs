@@ -1,0 +1,240 @@
+//! Joins: by hash or by merging where there is an equality, else by looping over one side held in memory.
+
+pub mod apply;
+pub mod index_join;
+pub(crate) mod runtime_filter;
+pub(crate) mod spill;
+
+use std::sync::Arc;
+
+use arrow::array::{Array, BooleanArray};
+use arrow::compute::SortOptions;
+use arrow::datatypes::Schema as ArrowSchema;
+use arrow::record_batch::RecordBatch;
+use datafusion_common::{JoinSide, JoinType, NullEquality};
+use datafusion_physical_plan::ExecutionPlan;
+use datafusion_physical_plan::joins::utils::{ColumnIndex, JoinFilter, JoinOn};
+use datafusion_physical_plan::joins::{
+    CrossJoinExec, HashJoinExec, NestedLoopJoinExec, PartitionMode, SortMergeJoinExec,
+};
+use futures::{StreamExt, TryStreamExt};
+use rutile_expr::Expr;
+use rutile_expr::physical::PhysicalExpression;
+
+use super::cooperative::by_turns;
+use super::explain::Originals;
+use super::small_input;
+use super::small_input::Read;
+use super::{ExecContext, RowStream};
+use super::{datafusion, filter};
+use crate::operator;
+use rutile_error::Result;
+use rutile_planner::plan::SchemaRef;
+use rutile_planner::plan::logical::JoinKind;
+use rutile_planner::plan::physical::{HashJoin, LoopJoin, PhysicalPlan};
+
+/// Rows that a loop compares with the other side at a time.
+const LOOP_ROWS_MAX: usize = 64;
+
+pub(crate) fn hash_join(join: &HashJoin, plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
+    if join.merges {
+        return merged(join, &plan.schema, ctx);
+    }
+    let (kept, read) = join.kept_and_read();
+    let kept = operator::open(kept, ctx)?;
+    if join.lookup.is_none() && join.key_sets.is_empty() {
+        return hashed(join, (kept, operator::open(read, ctx)?), &plan.schema, ctx);
+    }
+    // How the other side is read best shows when this one is there.
+    let originals = ctx.profile.as_ref().map(|_| (Originals::of(read), Originals::root(read)));
+    let (join, schema, ctx) = (Arc::new(join.clone()), plan.schema.clone(), ctx.clone());
+    let joined = async move {
+        let copied = |copy: &PhysicalPlan, root: bool| {
+            if let (Some(profile), Some(originals)) = (&ctx.profile, &originals) {
+                profile.add_copy(if root { &originals.1 } else { &originals.0 }, copy);
+            }
+        };
+        let kept = match &join.lookup {
+            None => kept,
+            Some(lookup) => match small_input::read_up_to(lookup.rows_max, kept).await? {
+                Read::Many(kept) => kept,
+                Read::All(batches) => {
+                    let mut side = (*lookup.plan).clone();
+                    index_join::set_keys(&mut side, index_join::keys_of(&lookup.keys, &batches, &ctx)?)?;
+                    copied(&side, true);
+                    let kept = futures::stream::iter(batches.into_iter().map(Ok)).boxed();
+                    return hashed(&join, (kept, operator::open(&side, &ctx)?), &schema, &ctx);
+                }
+            },
+        };
+        copied(join.kept_and_read().1, false);
+        hashed(&join, runtime_filter::telling(&join, kept, &ctx)?, &schema, &ctx)
+    };
+    Ok(futures::stream::once(joined).try_flatten().boxed())
+}
+
+/// Joins the rows of the side that is kept with those of the other.
+fn hashed(
+    join: &HashJoin,
+    sides: (RowStream, RowStream),
+    schema: &SchemaRef,
+    ctx: &ExecContext,
+) -> Result<RowStream> {
+    if join.kind == JoinKind::NullAwareAnti {
+        // One NULL speaks for all rows.
+        return in_memory(join, sides, schema, ctx);
+    }
+    let join = Arc::new(join.without_inputs());
+    Ok(spill::joined(join, sides, Arc::clone(schema), ctx.clone(), 0))
+}
+
+/// The same with all of the kept side in memory.
+pub(crate) fn in_memory(
+    join: &HashJoin,
+    (kept, read): (RowStream, RowStream),
+    schema: &SchemaRef,
+    ctx: &ExecContext,
+) -> Result<RowStream> {
+    let (kept_plan, read_plan) = join.kept_and_read();
+    let kept = datafusion::input(kept, kept_plan.schema.arrow());
+    let read = datafusion::input(read, read_plan.schema.arrow());
+    let mut on = keys(join, ctx);
+    let mut sides = [(&*join.left, JoinSide::Left), (&*join.right, JoinSide::Right)];
+    let mut kind = join_type(join.kind);
+    if join.build_right {
+        on.iter_mut().for_each(|(l, r)| std::mem::swap(l, r));
+        sides = [(&*join.left, JoinSide::Right), (&*join.right, JoinSide::Left)];
+        kind = kind.swap();
+    }
+    let residual = condition(&join.filter, sides, ctx);
+    let nulls = match join.null_equal {
+        true => NullEquality::NullEqualsNull,
+        false => NullEquality::NullEqualsNothing,
+    };
+    let null_aware = join.kind == JoinKind::NullAwareAnti;
+    let mode = PartitionMode::CollectLeft;
+    // DataFusion keeps the left side in memory.
+    let operator = HashJoinExec::try_new(kept, read, on, residual, &kind, None, mode, nulls, null_aware)?;
+    output(Arc::new(operator), schema, ctx)
+}
+
+/// What the left and the right side are joined on.
+fn keys(join: &HashJoin, ctx: &ExecContext) -> JoinOn {
+    // Bare columns go by the names of their inputs.
+    let key = |expr: &Expr, side: &PhysicalPlan| {
+        PhysicalExpression::over(expr.clone(), &side.schema.arrow(), &ctx.eval)
+    };
+    join.on.iter().map(|(l, r)| (key(l, &join.left), key(r, &join.right))).collect()
+}
+
+/// Joins two sides that come in the order of their keys.
+fn merged(join: &HashJoin, schema: &SchemaRef, ctx: &ExecContext) -> Result<RowStream> {
+    let left = datafusion::input(operator::open(&join.left, ctx)?, join.left.schema.arrow());
+    let right = datafusion::input(operator::open(&join.right, ctx)?, join.right.schema.arrow());
+    let residual = join_filter(&join.filter, &join.left, &join.right, ctx);
+    let order = vec![SortOptions { descending: false, nulls_first: true }; join.on.len()];
+    let (kind, nulls) = (join_type(join.kind), NullEquality::NullEqualsNothing);
+    let operator = SortMergeJoinExec::try_new(left, right, keys(join, ctx), residual, kind, order, nulls)?;
+    output(Arc::new(operator), schema, ctx)
+}
+
+pub(crate) fn loop_join(join: &LoopJoin, plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
+    let left = datafusion::input(operator::open(&join.left, ctx)?, join.left.schema.arrow());
+    let right = by_turns(in_slices(operator::open(&join.right, ctx)?), ctx);
+    let right = datafusion::input(right, join.right.schema.arrow());
+    if join.kind == JoinKind::Inner && join.filter.is_empty() {
+        return output(Arc::new(CrossJoinExec::new(left, right)), &plan.schema, ctx);
+    }
+    let condition = join_filter(&join.filter, &join.left, &join.right, ctx);
+    let operator = NestedLoopJoinExec::try_new(left, right, condition, &join_type(join.kind), None)?;
+    output(Arc::new(operator), &plan.schema, ctx)
+}
+
+/// Each row meets all rows of the other side, and nobody else has a turn while a batch of them does.
+fn in_slices(rows: RowStream) -> RowStream {
+    let slices = |batch: Result<RecordBatch>| {
+        let starts = match &batch {
+            Ok(batch) => (0..batch.num_rows().max(1)).step_by(LOOP_ROWS_MAX),
+            Err(_) => (0..1).step_by(1),
+        };
+        let slice = move |start: usize| {
+            let batch = batch.clone()?;
+            Ok(batch.slice(start, LOOP_ROWS_MAX.min(batch.num_rows() - start)))
+        };
+        futures::stream::iter(starts.map(slice))
+    };
+    rows.flat_map(slices).boxed()
+}
+
+/// The operator's batches under the plan's own schema.
+fn output(operator: Arc<dyn ExecutionPlan>, schema: &SchemaRef, ctx: &ExecContext) -> Result<RowStream> {
+    let schema = schema.arrow();
+    let rows = datafusion::run(operator, ctx.task())?;
+    let renamed = rows.map(move |batch| {
+        let batch = batch?;
+        let mut columns = batch.columns().to_vec();
+        // A mark comes as a truth value.
+        if let Some(last) = columns.last_mut()
+            && let Some(marks) = last.as_any().downcast_ref::<BooleanArray>()
+        {
+            *last = rutile_expr::expr::eval::ints_of(marks);
+        }
+        filter::batch(&schema, columns, batch.num_rows())
+    });
+    Ok(renamed.boxed())
+}
+
+fn join_type(kind: JoinKind) -> JoinType {
+    match kind {
+        JoinKind::Inner => JoinType::Inner,
+        JoinKind::Left => JoinType::Left,
+        JoinKind::Right => JoinType::Right,
+        JoinKind::Semi => JoinType::LeftSemi,
+        JoinKind::Anti | JoinKind::NullAwareAnti => JoinType::LeftAnti,
+        JoinKind::Mark => JoinType::LeftMark,
+    }
+}
+
+/// Conditions over both sides' columns side by side.
+fn join_filter(
+    conditions: &[Expr],
+    left: &PhysicalPlan,
+    right: &PhysicalPlan,
+    ctx: &ExecContext,
+) -> Option<JoinFilter> {
+    condition(conditions, [(left, JoinSide::Left), (right, JoinSide::Right)], ctx)
+}
+
+/// Conditions over the columns of two inputs one after the other, each on its side of the operator.
+pub(crate) fn condition(
+    conditions: &[Expr],
+    inputs: [(&PhysicalPlan, JoinSide); 2],
+    ctx: &ExecContext,
+) -> Option<JoinFilter> {
+    let all = all_of(conditions, ctx)?;
+    let [(first, first_side), (second, second_side)] = inputs;
+    let split = first.schema.len();
+    let used = all.columns();
+    let column = |position: &usize| match position.checked_sub(split) {
+        Some(index) => ColumnIndex { index, side: second_side },
+        None => ColumnIndex { index: *position, side: first_side },
+    };
+    let (first, second) = (first.schema.arrow(), second.schema.arrow());
+    let field = |position: &usize| match position.checked_sub(split) {
+        Some(index) => second.field(index).clone(),
+        None => first.field(*position).clone(),
+    };
+    let schema = ArrowSchema::new(used.iter().map(field).collect::<Vec<_>>());
+    let columns = used.iter().map(column).collect();
+    let compact =
+        all.map_columns(&|position| used.iter().position(|known| *known == position).unwrap_or(position));
+    Some(JoinFilter::new(PhysicalExpression::predicate(compact, &ctx.eval), columns, Arc::new(schema)))
+}
+
+/// The conjunction of several conditions.
+fn all_of(conditions: &[Expr], ctx: &ExecContext) -> Option<Expr> {
+    let mut all = conditions.iter().cloned();
+    let first = all.next()?;
+    let and = |a, b| rutile_expr::registry::resolve(&ctx.eval, "and", vec![a, b]).ok();
+    all.try_fold(first, and)
+}

@@ -1,0 +1,131 @@
+//! Hash joins whose kept side is larger than the statement's memory allows.
+//!
+//! Both sides are written to files, part by part, by a hash of what they are joined on: rows with equal keys are in the same part of
+//! both. Then the parts are joined one after the other, each in memory or again in parts. Source: Kitsuregawa et al., "Application of
+//! Hash to Data Base Machine and Its Architecture" (1983).
+
+use std::sync::Arc;
+
+use arrow::array::UInt32Array;
+use arrow::compute::{BatchCoalescer, take_record_batch};
+use arrow::datatypes::SchemaRef;
+use datafusion_common::hash_utils::{RandomState, create_hashes};
+use datafusion_common::utils::memory::RecordBatchMemoryCounter;
+use datafusion_physical_plan::metrics::{ExecutionPlanMetricsSet, SpillMetrics};
+use datafusion_physical_plan::spill::SpillManager;
+use datafusion_physical_plan::spill::spill_pool::{self, SpillPoolSink};
+use futures::{FutureExt, StreamExt, TryStreamExt};
+use rutile_expr::Expr;
+
+use crate::operator::datafusion::BATCH_ROWS_MAX;
+use crate::operator::join;
+use crate::operator::{ExecContext, RowStream};
+use rutile_error::{Error, Result};
+use rutile_planner::plan::SchemaRef as PlanSchemaRef;
+use rutile_planner::plan::physical::HashJoin;
+
+/// The kept side may take this part of the memory that is left before it goes to files: its hash table comes on top.
+const MEMORY_PART: usize = 3;
+/// Of one side.
+const PARTS: usize = 32;
+/// A file that has been read to its end is deleted.
+const FILE_BYTES_MAX: usize = 64 << 20;
+/// Parts of parts of parts are as they are: rows that all have the same key cannot be told apart.
+const DEPTH_MAX: u64 = 2;
+
+/// Joins the rows of the side that is kept with those of the other; `depth` says of parts what they are parts of.
+pub(crate) fn joined(
+    join: Arc<HashJoin>,
+    (mut kept, read): (RowStream, RowStream),
+    schema: PlanSchemaRef,
+    ctx: ExecContext,
+    depth: u64,
+) -> RowStream {
+    let started = async move {
+        let mut memory = ctx.statement.memory.reserve();
+        let statement = &ctx.statement.memory;
+        let bytes_max = statement.quota_bytes().saturating_sub(statement.used_bytes()) / MEMORY_PART;
+        let (mut counter, mut bytes, mut first) = (RecordBatchMemoryCounter::new(), 0, Vec::new());
+        while bytes <= bytes_max || depth == DEPTH_MAX {
+            let Some(batch) = kept.next().await else {
+                drop(memory);
+                let kept = futures::stream::iter(first.into_iter().map(Ok)).boxed();
+                return join::in_memory(&join, (kept, read), &schema, &ctx);
+            };
+            let batch = batch?;
+            bytes += counter.count_batch(&batch);
+            memory.resize(bytes)?;
+            first.push(batch);
+        }
+        let (kept_plan, read_plan) = join.kept_and_read();
+        let keys = |is_kept: bool| {
+            let of_left = is_kept != join.build_right;
+            let key = |(left, right): &(Expr, Expr)| if of_left { left.clone() } else { right.clone() };
+            join.on.iter().map(key).collect::<Vec<_>>()
+        };
+        let kept = futures::stream::iter(first.into_iter().map(Ok)).chain(kept).boxed();
+        let kept = split(kept, keys(true), kept_plan.schema.arrow(), depth, &ctx).await?;
+        drop(memory);
+        let read = split(read, keys(false), read_plan.schema.arrow(), depth, &ctx).await?;
+        let parts = futures::stream::iter(kept.into_iter().zip(read));
+        let parts = parts.map(move |(kept, read)| {
+            let (join, schema, ctx) = (Arc::clone(&join), Arc::clone(&schema), ctx.clone());
+            joined(join, (kept, read), schema, ctx, depth + 1)
+        });
+        Ok(parts.flatten().boxed())
+    };
+    started.boxed().into_stream().try_flatten().boxed()
+}
+
+/// The rows in parts that are read from files.
+async fn split(
+    mut rows: RowStream,
+    keys: Vec<Expr>,
+    schema: SchemaRef,
+    depth: u64,
+    ctx: &ExecContext,
+) -> Result<Vec<RowStream>> {
+    let metrics = SpillMetrics::new(&ExecutionPlanMetricsSet::new(), 0);
+    let manager = Arc::new(SpillManager::new(ctx.task().runtime_env(), metrics, Arc::clone(&schema)));
+    let (mut parts, mut readers) = (Vec::with_capacity(PARTS), Vec::with_capacity(PARTS));
+    for _ in 0..PARTS {
+        let (file, reader) = spill_pool::spsc_channel(FILE_BYTES_MAX, Arc::clone(&manager));
+        parts.push(Part { file, rows: BatchCoalescer::new(Arc::clone(&schema), BATCH_ROWS_MAX / 8) });
+        readers.push(reader.map(|batch| batch.map_err(Error::from)).boxed());
+    }
+    let state = RandomState::with_seed(depth + 1);
+    while let Some(batch) = rows.next().await {
+        let batch = batch?;
+        let keys = keys.iter().map(|key| Ok(key.eval(&ctx.eval, &batch)?)).collect::<Result<Vec<_>>>()?;
+        let mut hashes = vec![0; batch.num_rows()];
+        create_hashes(&keys, &state, &mut hashes)?;
+        let mut places: Vec<Vec<u32>> = vec![Vec::new(); PARTS];
+        for (row, hash) in hashes.iter().enumerate() {
+            places[(hash >> 32) as usize % PARTS].push(row as u32);
+        }
+        for (part, places) in parts.iter_mut().zip(places).filter(|(_, places)| !places.is_empty()) {
+            part.rows.push_batch(take_record_batch(&batch, &UInt32Array::from(places))?)?;
+            part.write()?;
+        }
+    }
+    for mut part in parts {
+        part.rows.finish_buffered_batch()?;
+        part.write()?;
+    }
+    Ok(readers)
+}
+
+/// What is written to a file, and what is too little yet.
+struct Part {
+    file: SpillPoolSink,
+    rows: BatchCoalescer,
+}
+
+impl Part {
+    fn write(&mut self) -> Result<()> {
+        while let Some(batch) = self.rows.next_completed_batch() {
+            self.file.push_batch(&batch)?;
+        }
+        Ok(())
+    }
+}

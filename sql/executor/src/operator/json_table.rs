@@ -1,0 +1,107 @@
+//! JSON_TABLE: the rows of a document behind a copy of the row that has it.
+
+use std::sync::Arc;
+
+use arrow::array::{Array, ArrayRef, UInt32Array};
+use arrow::compute::take;
+use arrow::record_batch::RecordBatch;
+use futures::StreamExt;
+use rutile_expr::array::{ColumnBuilder, datum_at};
+use rutile_expr::types::Datum;
+use rutile_expr::types::json::View;
+use rutile_expr::{EvalContext, OnBadValue};
+
+use super::datafusion::BATCH_ROWS_MAX;
+use super::filter;
+use super::{ExecContext, RowStream};
+use crate::operator;
+use rutile_error::Result;
+use rutile_planner::plan::SchemaRef;
+use rutile_planner::plan::physical::JsonTable;
+
+/// Between two looks whether the statement is to end.
+const ROWS_PER_LOOK: usize = 1024;
+
+pub(crate) fn open(table: &JsonTable, schema: &SchemaRef, ctx: &ExecContext) -> Result<RowStream> {
+    let input = operator::open(&table.input, ctx)?;
+    let (table, schema) = (Arc::new(table.clone()), Arc::clone(schema));
+    // Values that do not fit are the columns' matter, not the statement's.
+    let strict = Arc::new(EvalContext { on_bad_value: OnBadValue::Fail, ..ctx.eval.for_folding() });
+    let eval = Arc::clone(&ctx.eval);
+    let rows = input.flat_map(move |batch| {
+        let (table, schema) = (Arc::clone(&table), Arc::clone(&schema));
+        let (strict, eval) = (Arc::clone(&strict), Arc::clone(&eval));
+        let mut parts = batch.and_then(|batch| {
+            let documents = table.document.eval(&eval, &batch)?;
+            Ok(Parts { table, schema, strict, batch, documents, next: 0 })
+        });
+        let mut failed = false;
+        futures::stream::iter(std::iter::from_fn(move || match &mut parts {
+            _ if failed => None,
+            Ok(parts) => {
+                let part = parts.next().transpose();
+                failed = matches!(part, Some(Err(_)));
+                part
+            }
+            Err(error) => {
+                failed = true;
+                Some(Err(error.clone()))
+            }
+        }))
+    });
+    Ok(rows.boxed())
+}
+
+/// An input batch of which a part has been answered.
+struct Parts {
+    table: Arc<JsonTable>,
+    schema: SchemaRef,
+    strict: Arc<EvalContext>,
+    batch: RecordBatch,
+    documents: ArrayRef,
+    next: usize,
+}
+
+impl Parts {
+    /// The rows of the next documents: about a batch, or those of one document.
+    fn next(&mut self) -> Result<Option<RecordBatch>> {
+        if self.next >= self.batch.num_rows() {
+            return Ok(None);
+        }
+        let own = &self.schema.columns[self.schema.len() - self.table.table.width()..];
+        let mut columns: Vec<ColumnBuilder> =
+            own.iter().map(|column| ColumnBuilder::new(&column.ty, 0)).collect();
+        let mut places: Vec<u32> = Vec::new();
+        let mut held = self.strict.memory.reserve();
+        while self.next < self.batch.num_rows() && places.len() < BATCH_ROWS_MAX {
+            let (row, before) = (self.next, places.len());
+            self.next += 1;
+            let document = match self.documents.is_null(row) {
+                true => Datum::Null,
+                false => datum_at(&*self.documents, self.table.document.field_type(), row),
+            };
+            let mut add = |values: &[Datum]| {
+                if places.len().is_multiple_of(ROWS_PER_LOOK) {
+                    self.strict.check_killed()?;
+                }
+                let bytes = |value: &Datum| 8 + value.as_bytes().map_or(0, <[u8]>::len);
+                held.grow(values.iter().map(bytes).sum())?;
+                places.push(row as u32);
+                columns.iter_mut().zip(values).try_for_each(|(column, value)| column.push(value))
+            };
+            if let Datum::Bytes(document) = &document {
+                self.table.table.rows(&self.strict, View::new(document), &mut add)?;
+            }
+            if self.table.optional && places.len() == before {
+                places.push(row as u32);
+                columns.iter_mut().for_each(ColumnBuilder::push_null);
+            }
+        }
+        let rows = places.len();
+        let places = UInt32Array::from(places);
+        let copies = self.batch.columns().iter().map(|column| Ok(take(column, &places, None)?));
+        let mut arrays = copies.collect::<Result<Vec<_>>>()?;
+        arrays.extend(columns.iter_mut().map(ColumnBuilder::finish));
+        Ok(Some(filter::batch(&self.schema.arrow(), arrays, rows)?))
+    }
+}

@@ -1,0 +1,154 @@
+//! Locking the rows that were found.
+//!
+//! Rows are read at one timestamp and locked afterwards. What somebody has committed in between may not belong to the statement any
+//! more, and other rows may belong to it now. Then the statement runs again at a fresh timestamp ([`Error::RowsChanged`]) and keeps
+//! the locks it has: what it shows or changes in the end is judged by the rows as they are under its locks.
+
+use arrow::array::{Array, BinaryArray, BooleanArray};
+use arrow::record_batch::RecordBatch;
+use bytes::Bytes;
+use futures::StreamExt;
+use rutile_client::{LockOptions, LockWait as ClientWait, LockedValue, TxnMode};
+
+use super::limit;
+use super::{ExecContext, RowStream};
+use crate::operator;
+use rutile_catalog::table::row;
+use rutile_error::{Error, Result};
+use rutile_planner::plan::logical::{LockClause, LockWait, LockedTable};
+use rutile_planner::plan::physical::Lock;
+
+/// Rows that are locked together.
+const ROWS_TOGETHER: usize = 1024;
+
+/// Whether rows are locked at all: a lone optimistic statement checks its writes when it commits.
+pub fn takes_locks(ctx: &ExecContext) -> bool {
+    ctx.statement.txn.is_pessimistic() || ctx.statement.txn.is_explicit()
+}
+
+fn options(clause: LockClause, ctx: &ExecContext) -> LockOptions {
+    let wait = match clause.wait {
+        LockWait::NoWait => ClientWait::NoWait,
+        LockWait::SkipLocked => ClientWait::SkipLocked,
+        LockWait::Default => ClientWait::TimeoutMs(ctx.statement.settings.lock_wait_timeout_ms),
+    };
+    LockOptions { wait, shared: !clause.exclusive, ..LockOptions::default() }
+}
+
+/// Locks a key and answers its current value; `None` if there is none, or if it is locked by others and to be skipped.
+pub async fn lock_value(key: Bytes, clause: LockClause, ctx: &ExecContext) -> Result<Option<Bytes>> {
+    let txn = ctx.statement.txn.transaction_for(row::table_of_key(&key)).await?;
+    let only_existing = !ctx.statement.txn.locks_absent();
+    let options = LockOptions { return_values: true, only_existing, ..options(clause, ctx) };
+    let locked = txn.lock_keys(vec![key], options).await?.pop();
+    Ok(locked.filter(|locked| !locked.skipped).and_then(|locked| locked.value))
+}
+
+/// Locks rows that were read in the statement's current view, and tells of each whether it is locked now: only others' rows that are to be
+/// skipped are not. [`Error::RowsChanged`] if one is not as it was read.
+pub async fn lock_rows(keys: Vec<Bytes>, clause: LockClause, ctx: &ExecContext) -> Result<Vec<bool>> {
+    let Some(table) = keys.first().map(|key| row::table_of_key(key)) else { return Ok(Vec::new()) };
+    let read_at = ctx.statement.txn.current_view().await?.ts();
+    let txn = ctx.statement.txn.transaction_for(table).await?;
+    let locked = txn.lock_keys(keys, options(clause, ctx)).await?;
+    let changed = |key: &LockedValue| !key.skipped && key.locked_at > read_at;
+    match txn.mode() == TxnMode::Pessimistic && locked.iter().any(changed) {
+        true => Err(Error::RowsChanged),
+        false => Ok(locked.iter().map(|key| !key.skipped).collect()),
+    }
+}
+
+/// As a node of a plan.
+pub(crate) fn open(lock: &Lock, ctx: &ExecContext) -> Result<RowStream> {
+    let input = operator::open(&lock.input, ctx)?;
+    if !takes_locks(ctx) {
+        return Ok(input);
+    }
+    let bounds = lock.limit.as_ref().map(|clause| limit::bounds(clause, &ctx.eval)).transpose()?;
+    let left = bounds.map_or(usize::MAX, limit::Bounds::fetch);
+    let state = Locking { input, tables: lock.tables.clone(), left, ctx: ctx.clone() };
+    Ok(futures::stream::try_unfold(state, |mut state| async move {
+        Ok(state.next().await?.map(|batch| (batch, state)))
+    })
+    .boxed())
+}
+
+struct Locking {
+    input: RowStream,
+    tables: Vec<LockedTable>,
+    /// Rows that are still wanted.
+    left: usize,
+    ctx: ExecContext,
+}
+
+impl Locking {
+    async fn next(&mut self) -> Result<Option<RecordBatch>> {
+        while self.left > 0 {
+            self.ctx.statement.check_cancelled()?;
+            let Some(batch) = self.together().await? else { return Ok(None) };
+            let batch = lock(batch, self.left, &self.tables, &self.ctx).await?;
+            self.left -= batch.num_rows().min(self.left);
+            if batch.num_rows() > 0 {
+                return Ok(Some(batch));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Batches of few rows are put together: each is a request to the stores.
+    async fn together(&mut self) -> Result<Option<RecordBatch>> {
+        let mut batches: Vec<RecordBatch> = Vec::new();
+        let mut rows = 0;
+        while rows < ROWS_TOGETHER.min(self.left) {
+            let Some(batch) = self.input.next().await else { break };
+            let batch = batch?;
+            rows += batch.num_rows();
+            batches.push(batch);
+        }
+        match batches.as_slice() {
+            [] => Ok(None),
+            [one] => Ok(Some(one.clone())),
+            [first, ..] => Ok(Some(arrow::compute::concat_batches(&first.schema(), &batches)?)),
+        }
+    }
+}
+
+/// Locks the rows of a batch, as many as are wanted, and leaves out what others have locked where that is to be skipped.
+async fn lock(
+    batch: RecordBatch,
+    wanted: usize,
+    tables: &[LockedTable],
+    ctx: &ExecContext,
+) -> Result<RecordBatch> {
+    let mut free = vec![false; batch.num_rows()];
+    let (mut next, mut found) = (0, 0);
+    while next < free.len() && found < wanted {
+        let end = free.len().min(next.saturating_add(wanted - found));
+        free[next..end].fill(true);
+        for table in tables {
+            let (mut places, mut row_keys) = (Vec::new(), Vec::new());
+            {
+                let keys = keys(&batch, table)?;
+                for row in (next..end).filter(|row| free[*row] && keys.is_valid(*row)) {
+                    places.push(row);
+                    row_keys.push(Bytes::copy_from_slice(keys.value(row)));
+                }
+            }
+            let locked = lock_rows(row_keys, table.clause, ctx).await?;
+            for (row, locked) in places.into_iter().zip(locked) {
+                free[row] = locked;
+            }
+        }
+        found += free[next..end].iter().filter(|free| **free).count();
+        next = end;
+    }
+    match free.iter().all(|free| *free) {
+        true => Ok(batch),
+        false => Ok(arrow::compute::filter_record_batch(&batch, &BooleanArray::from(free))?),
+    }
+}
+
+fn keys<'a>(batch: &'a RecordBatch, table: &LockedTable) -> Result<&'a BinaryArray> {
+    let column = batch.column(table.key).as_any().downcast_ref();
+    column.ok_or_else(|| Error::internal("the keys of rows to be locked are no bytes"))
+}

@@ -1,0 +1,231 @@
+//! From a plan node to its stream of batches.
+
+pub mod aggregate;
+pub(crate) mod cooperative;
+pub mod cte;
+pub mod datafusion;
+pub mod explain;
+pub mod filter;
+pub mod join;
+pub(crate) mod json_table;
+pub mod limit;
+pub mod lock;
+pub mod scan;
+pub(crate) mod small_input;
+pub mod sort;
+
+use std::sync::Arc;
+use std::sync::OnceLock;
+
+use arrow::record_batch::RecordBatch;
+use datafusion_execution::TaskContext;
+use futures::StreamExt;
+use futures::TryStreamExt;
+use futures::stream::BoxStream;
+use rutile_client::ReadView;
+use rutile_expr::EvalContext;
+use rutile_expr::Expr;
+use rutile_expr::types::Datum;
+
+use rutile_error::Error;
+use rutile_error::Result;
+use rutile_planner::context::StatementContext;
+use rutile_planner::plan::Plan;
+use rutile_planner::plan::SchemaRef;
+use rutile_planner::plan::SubqueryKind;
+use rutile_planner::plan::physical::TableAccess;
+use rutile_planner::plan::physical::{PhysicalNode, PhysicalPlan};
+
+/// Opens a plan: nothing runs until the stream is polled.
+pub fn open(plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
+    let stream = cooperative::by_turns(open_node(plan, ctx)?, ctx);
+    Ok(match &ctx.profile {
+        Some(profile) => explain::measured(stream, plan, Arc::clone(profile)),
+        None => stream,
+    })
+}
+
+fn open_node(plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
+    match &plan.node {
+        PhysicalNode::PointGet(get) => Ok(self::scan::point_get::open(get, &plan.schema, ctx)),
+        PhysicalNode::BatchPointGet(get) => Ok(self::scan::batch_point_get::open(get, &plan.schema, ctx)),
+        PhysicalNode::TableReader(reader) => self::scan::table_reader::open(reader, &plan.schema, ctx),
+        PhysicalNode::IndexReader(reader) => self::scan::index_reader::open(reader, &plan.schema, ctx),
+        PhysicalNode::IndexLookup(reader) => self::scan::index_lookup::open(reader, plan, ctx),
+        PhysicalNode::MemTable(table) => Ok(self::scan::mem_table::open(table, &plan.schema, ctx)),
+        PhysicalNode::Values { rows } => values(rows, &plan.schema, ctx),
+        PhysicalNode::Filter { input, predicates } => {
+            let (predicates, eval) = (predicates.clone(), Arc::clone(&ctx.eval));
+            let input = open(input, ctx)?;
+            Ok(input.map(move |batch| filter::filter(batch?, &predicates, &eval)).boxed())
+        }
+        PhysicalNode::Project { input, exprs } => {
+            let (exprs, eval, schema) = (exprs.clone(), Arc::clone(&ctx.eval), plan.schema.arrow());
+            let input = open(input, ctx)?;
+            let by_row = exprs.iter().any(filter::assigns);
+            let exprs: Arc<[Expr]> = exprs.into();
+            let project = if by_row { filter::project_by_row } else { filter::project };
+            let parts = move |batch: Result<RecordBatch>| {
+                let (exprs, schema, eval) = (exprs.clone(), schema.clone(), Arc::clone(&eval));
+                filter::in_parts(batch, move |part| project(part, &exprs, &schema, &eval))
+            };
+            Ok(input.flat_map(move |batch| futures::stream::iter(parts(batch))).boxed())
+        }
+        PhysicalNode::HashJoin(join) => self::join::hash_join(join, plan, ctx),
+        PhysicalNode::LoopJoin(join) => self::join::loop_join(join, plan, ctx),
+        PhysicalNode::IndexJoin(join) => self::join::index_join::open(join, plan, ctx),
+        PhysicalNode::Aggregate(aggregate) => self::aggregate::open(aggregate, plan, ctx),
+        PhysicalNode::Sort { input, keys, limit } => self::sort::open(input, keys, limit.as_ref(), ctx),
+        PhysicalNode::Limit { input, limit } => {
+            let bounds = self::limit::bounds(limit, &ctx.eval)?;
+            Ok(self::limit::limited(open(input, ctx)?, bounds))
+        }
+        PhysicalNode::Union { inputs } => union(inputs, &plan.schema, ctx),
+        PhysicalNode::Lock(lock) => self::lock::open(lock, ctx),
+        PhysicalNode::Gather(gather) => self::scan::gather::open(gather, plan, ctx),
+        PhysicalNode::Apply(apply) => self::join::apply::open(apply, &plan.schema, ctx),
+        PhysicalNode::JsonTable(table) => self::json_table::open(table, &plan.schema, ctx),
+        PhysicalNode::Window(window) => self::aggregate::window::open(window, &plan.schema, ctx),
+        PhysicalNode::CteRead(read) => Ok(self::cte::open(read, &plan.schema, ctx)),
+        PhysicalNode::Recursion(recursion) => Ok(self::cte::recursive::open(recursion, &plan.schema, ctx)),
+    }
+}
+
+fn values(rows: &[Vec<Expr>], schema: &SchemaRef, ctx: &ExecContext) -> Result<RowStream> {
+    let eval = &ctx.eval;
+    let mut arrays = Vec::with_capacity(schema.len());
+    for (place, column) in schema.columns.iter().enumerate() {
+        let mut builder = rutile_expr::array::ColumnBuilder::new(&column.ty, rows.len());
+        for row in rows {
+            builder.push(&row[place].eval_scalar(eval)?)?;
+        }
+        arrays.push(builder.finish());
+    }
+    let batch = filter::batch(&schema.arrow(), arrays, rows.len())?;
+    Ok(futures::stream::once(async move { Ok(batch) }).boxed())
+}
+
+/// One input after the other.
+fn union(inputs: &[PhysicalPlan], schema: &SchemaRef, ctx: &ExecContext) -> Result<RowStream> {
+    let streams: Vec<RowStream> = inputs.iter().map(|input| open(input, ctx)).collect::<Result<_>>()?;
+    let schema = schema.arrow();
+    let renamed = futures::stream::iter(streams).flatten().map(move |batch: Result<RecordBatch>| {
+        let batch = batch?;
+        filter::batch(&schema, batch.columns().to_vec(), batch.num_rows())
+    });
+    Ok(renamed.boxed())
+}
+
+/// Batches of rows as they are computed.
+pub type RowStream = BoxStream<'static, Result<RecordBatch>>;
+
+/// What the operators of one execution share. Cheap to clone.
+#[derive(Clone)]
+pub struct ExecContext {
+    pub statement: Arc<StatementContext>,
+    /// The statement's own, with the values of its subqueries behind the parameters.
+    pub eval: Arc<EvalContext>,
+    task: Arc<OnceLock<Arc<TaskContext>>>,
+    /// The statement's common table expressions.
+    pub(crate) ctes: Arc<[cte::Cte]>,
+    /// What the recursions around look at, by their numbers.
+    new_rows: Arc<[(usize, Arc<[RecordBatch]>)]>,
+    turn: Arc<cooperative::Turn>,
+    /// Filled by EXPLAIN ANALYZE.
+    pub(crate) profile: Option<Arc<explain::Profile>>,
+}
+
+impl ExecContext {
+    /// The context of a statement that has no subqueries yet.
+    pub fn new(statement: Arc<StatementContext>) -> Self {
+        let eval = Arc::clone(&statement.eval);
+        ExecContext {
+            statement,
+            eval,
+            task: Arc::default(),
+            ctes: Arc::default(),
+            new_rows: Arc::default(),
+            turn: Arc::default(),
+            profile: None,
+        }
+    }
+
+    /// The same with a value in a parameter slot.
+    pub fn with_params(&self, values: impl IntoIterator<Item = (usize, Datum)>) -> Self {
+        let mut params = self.eval.params.clone();
+        for (slot, value) in values {
+            if params.len() <= slot {
+                params.resize(slot + 1, Datum::Null);
+            }
+            params[slot] = value;
+        }
+        ExecContext { eval: with_params(&self.eval, params), ..self.clone() }
+    }
+
+    /// The same for the steps of a recursion: with the rows that are new to them.
+    fn with_new_rows(&self, number: usize, rows: Arc<[RecordBatch]>) -> Self {
+        let others = self.new_rows.iter().filter(|(other, _)| *other != number).cloned();
+        ExecContext { new_rows: others.chain([(number, rows)]).collect(), ..self.clone() }
+    }
+
+    /// What a table is read through: the transaction's snapshot, or current data where rows are read to be locked or changed.
+    pub async fn view(&self, access: &TableAccess) -> Result<ReadView> {
+        match access.current {
+            true => self.statement.txn.current_view().await,
+            false => self.statement.txn.read_view().await,
+        }
+    }
+
+    /// What DataFusion's operators run in: the statement's memory.
+    pub fn task(&self) -> Arc<TaskContext> {
+        Arc::clone(self.task.get_or_init(|| datafusion::task_context(&self.statement.memory)))
+    }
+}
+
+/// The same context with other parameters.
+fn with_params(eval: &EvalContext, params: Vec<Datum>) -> Arc<EvalContext> {
+    let mut context = eval.for_folding();
+    context.params = params;
+    context.warnings = Arc::clone(&eval.warnings);
+    context.on_bad_value = eval.on_bad_value;
+    Arc::new(context)
+}
+
+/// Runs the subqueries of a plan; the context answered knows their values.
+pub(crate) async fn prepare(plan: &Plan, mut ctx: ExecContext) -> Result<ExecContext> {
+    if !plan.ctes.is_empty() {
+        ctx.ctes = plan.ctes.iter().map(cte::Cte::new).collect();
+    }
+    for subquery in &plan.subqueries {
+        let value = subquery_value(&subquery.plan, subquery.kind, &ctx).await?;
+        ctx = ctx.with_params([(subquery.slot, value)]);
+    }
+    Ok(ctx)
+}
+
+/// The value of a subquery.
+pub(crate) async fn subquery_value(
+    plan: &PhysicalPlan,
+    kind: SubqueryKind,
+    ctx: &ExecContext,
+) -> Result<Datum> {
+    let mut rows = open(plan, ctx)?;
+    let mut value: Option<Datum> = None;
+    while let Some(batch) = rows.next().await {
+        let batch = batch?;
+        if batch.num_rows() == 0 {
+            continue;
+        }
+        if kind == SubqueryKind::Exists {
+            return Ok(Datum::bool(true));
+        }
+        if value.is_some() || batch.num_rows() > 1 {
+            return Err(Error::SubqueryNotOneRow);
+        }
+        value = Some(rutile_expr::array::datum_at(batch.column(0), &plan.schema.columns[0].ty, 0));
+    }
+    Ok(match kind {
+        SubqueryKind::Exists => Datum::bool(false),
+        SubqueryKind::Scalar => value.unwrap_or(Datum::Null),
+    })
+}

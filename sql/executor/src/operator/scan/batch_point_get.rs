@@ -1,0 +1,80 @@
+//! The rows of several primary or unique keys (`IN`), read together.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use arrow::record_batch::RecordBatch;
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt};
+use rutile_client::ReadView;
+
+use super::row_batch::BatchDecoder;
+use super::row_fetch::RowFetch;
+use super::{partitions, point_get};
+use crate::operator::filter;
+use crate::operator::{ExecContext, RowStream};
+use rutile_catalog::table::index::{handle_of_entry, handle_of_values, unique_key};
+use rutile_catalog::table::row::{row_key, table_of_key};
+use rutile_error::Result;
+use rutile_planner::plan::SchemaRef;
+use rutile_planner::plan::physical::BatchPointGet;
+
+pub(crate) fn open(get: &BatchPointGet, schema: &SchemaRef, ctx: &ExecContext) -> RowStream {
+    let (get, schema, ctx) = (get.clone(), Arc::clone(schema), ctx.clone());
+    futures::stream::once(Reading::begin(get, schema, ctx)).try_flatten().boxed()
+}
+
+struct Reading {
+    get: BatchPointGet,
+    view: ReadView,
+    decoder: BatchDecoder,
+    fetch: RowFetch,
+    ctx: ExecContext,
+}
+
+impl Reading {
+    async fn begin(get: BatchPointGet, schema: SchemaRef, ctx: ExecContext) -> Result<RowStream> {
+        let view = ctx.view(&get.access).await?;
+        let decoder = BatchDecoder::of_rows(&get.access, schema.arrow(), &ctx.eval, get.keys.len())?;
+        let fetch = RowFetch::of(row_keys(&get, &view, &ctx).await?);
+        let state = Reading { get, view, decoder, fetch, ctx };
+        Ok(futures::stream::try_unfold(state, |mut state| async move {
+            Ok(state.next().await?.map(|batch| (batch, state)))
+        })
+        .boxed())
+    }
+
+    async fn next(&mut self) -> Result<Option<RecordBatch>> {
+        let Some(rows) = self.fetch.next(&self.view).await? else { return Ok(None) };
+        filter::filter(self.decoder.decode(&rows)?, &self.get.filter, &self.ctx.eval).map(Some)
+    }
+}
+
+/// The keys of the rows, each once.
+async fn row_keys(get: &BatchPointGet, view: &ReadView, ctx: &ExecContext) -> Result<Vec<Bytes>> {
+    let (mut keys, mut entries) = (Vec::with_capacity(get.keys.len()), Vec::new());
+    let mut seen = HashSet::new();
+    for key in &get.keys {
+        let whole = &get.access.table;
+        let Some(values) = point_get::key_values(whole, key, ctx)? else { continue };
+        let columns = point_get::key_columns(whole, key);
+        let Some(table) = partitions::of_values(&get.access, columns, &values)? else { continue };
+        let found = match &key.index {
+            None => handle_of_values(table, &values)?.map(|handle| row_key(table.id, &handle)),
+            Some(index) => unique_key(table, index, &values)?,
+        };
+        if let Some(found) = found.filter(|found| seen.insert(found.clone())) {
+            if key.index.is_none() { keys.push(found) } else { entries.push(found) }
+        }
+    }
+    if let Some(index) = get.keys.first().and_then(|key| key.index.as_ref()) {
+        let mut values = view.batch_get(entries.clone()).await?;
+        for entry in entries {
+            if let Some(value) = values.remove(&entry) {
+                let handle = handle_of_entry(&get.access.table, index, &entry, &value)?;
+                keys.push(row_key(table_of_key(&entry), &handle));
+            }
+        }
+    }
+    Ok(keys)
+}

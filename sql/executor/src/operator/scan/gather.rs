@@ -1,0 +1,321 @@
+//! A chain of operators over one reader, run by the stores that hold the rows.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use arrow::datatypes::SchemaRef;
+use arrow::record_batch::RecordBatch;
+use futures::{StreamExt, TryStreamExt};
+use prost::Message;
+use rutile_client::{Computation, Computing, KeyRange, ReadView};
+use rutile_expr::store_plan::scan::{PREFIX_LEN, ScanSpec};
+use rutile_expr::store_plan::{Step, StorePlan, wire};
+use rutile_expr::{Expr, Warnings};
+use rutile_proto::copr;
+
+use super::row_batch::{entries_spec, rows_spec};
+use super::{key_ranges, partitions, table_reader};
+use crate::operator;
+use crate::operator::explain::{Originals, StoreWork};
+use crate::operator::{ExecContext, RowStream};
+use crate::operator::{aggregate, filter, limit};
+use rutile_catalog::model::HandleKind;
+use rutile_error::{Error, Result};
+use rutile_planner::plan::logical::{AggregateCall, LimitClause};
+use rutile_planner::plan::physical::{Gather, PhysicalNode, PhysicalPlan, TableAccess};
+
+/// Rows of a region's first page where few rows are wanted.
+const FIRST_PAGE_ROWS: u64 = 256;
+
+/// The first so many rows of a range are read here, however long it is.
+const FIRST_ROWS_HERE_MAX: usize = 32;
+
+/// Ranges of so few handles are read here, whatever was expected when the plan was made.
+const HANDLES_HERE_MAX: u64 = 512;
+
+/// So few ranges are read one after the other, where nothing is known of how much is in them.
+const RANGES_HERE_MAX: usize = 4;
+
+/// Whether the chain runs here in this execution, as far as that is known before it reads.
+pub(crate) fn runs_here(gather: &Gather, ctx: &ExecContext) -> Result<bool> {
+    if !ctx.statement.computes_in_stores() {
+        return Ok(true);
+    }
+    if first_rows(&gather.input, usize::MAX, ctx)? <= FIRST_ROWS_HERE_MAX {
+        return Ok(true);
+    }
+    let mut leaf = &*gather.input;
+    while let Some(below) = leaf.inputs().first() {
+        leaf = below;
+    }
+    if gather.keep_order && partitions::ids(access_of(leaf)?, &ctx.eval)?.len() > 1 {
+        // Somebody has to merge them.
+        return Ok(true);
+    }
+    let ranges = match &leaf.node {
+        PhysicalNode::IndexReader(reader) if gather.looks_up => {
+            key_ranges::of_index(&reader.access, &reader.index, &reader.conditions, &ctx.eval)?
+        }
+        PhysicalNode::TableReader(reader) if !reader.conditions.is_full() => {
+            key_ranges::of_table(&reader.access, &reader.conditions, &ctx.eval)?
+        }
+        _ => return Ok(false),
+    };
+    if let PhysicalNode::TableReader(reader) = &leaf.node
+        && ranges.len() as u64 <= HANDLES_HERE_MAX
+        && table_reader::single_rows(reader, &ranges).is_some()
+    {
+        return Ok(true);
+    }
+    if gather.looks_up {
+        return Ok(!is_worth_asking(&ranges, ctx));
+    }
+    if matches!(access_of(leaf)?.table.handle, HandleKind::Common) {
+        return Ok(false);
+    }
+    let mut spans = ranges.iter().map(|range| {
+        let bits =
+            |key: &[u8]| Some(u64::from_be_bytes(key.get(PREFIX_LEN..PREFIX_LEN + 8)?.try_into().ok()?));
+        let (start, end) = (bits(&range.start)?, bits(&range.end)?);
+        Some(end.saturating_sub(start).saturating_add(1))
+    });
+    let handles = spans.try_fold(0u64, |sum: u64, span| Some(sum.saturating_add(span?)));
+    Ok(handles.is_some_and(|handles| handles <= HANDLES_HERE_MAX))
+}
+
+/// How many rows a chain looks at to give so many; `usize::MAX` where it may be all.
+fn first_rows(plan: &PhysicalPlan, wanted: usize, ctx: &ExecContext) -> Result<usize> {
+    let within = |clause: Option<&LimitClause>| match clause {
+        Some(clause) => Ok(wanted.min(limit::bounds(clause, &ctx.eval)?.fetch())),
+        None => Ok::<_, Error>(wanted),
+    };
+    match &plan.node {
+        PhysicalNode::Project { input, .. } => first_rows(input, wanted, ctx),
+        PhysicalNode::Limit { input, limit } => first_rows(input, within(Some(limit))?, ctx),
+        PhysicalNode::TableReader(reader) if reader.filter.is_empty() => within(reader.limit.as_ref()),
+        PhysicalNode::IndexReader(reader) if reader.filter.is_empty() => within(reader.limit.as_ref()),
+        _ => Ok(usize::MAX),
+    }
+}
+
+/// Whether ranges of which each holds few rows are better read by the stores, all in one request.
+pub(crate) fn is_worth_asking(ranges: &VecDeque<KeyRange>, ctx: &ExecContext) -> bool {
+    ctx.statement.computes_in_stores() && ranges.len() > RANGES_HERE_MAX
+}
+
+pub(crate) fn open(gather: &Gather, plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
+    if runs_here(gather, ctx)? {
+        return operator::open(&gather.input, ctx);
+    }
+    let schema = match &gather.input.node {
+        PhysicalNode::Aggregate(partial) => aggregate::partial_schema(partial, ctx)?,
+        _ => plan.schema.arrow(),
+    };
+    let mut steps = Vec::new();
+    let Chain { spec, ranges, desc, wanted } = chain(&gather.input, &mut steps, ctx)?;
+    let mut job = computation(&StorePlan { scan: spec, desc, steps }, gather.keep_order, ctx);
+    if wanted.is_some() {
+        job.first_page_rows = FIRST_PAGE_ROWS;
+        // Few rows in order are mostly found in the first region.
+        job.concurrency = if gather.keep_order { 1 } else { job.concurrency };
+    }
+    let (ctx, input) = (ctx.clone(), (*gather.input).clone());
+    let node = ctx.profile.as_ref().map_or(0, |profile| profile.key(plan));
+    let originals = ctx.profile.as_ref().map(|_| Originals::of(&gather.input));
+    let started = async move {
+        let view = ctx.view(access_of(&input)?).await?;
+        let mut ranges: Vec<KeyRange> = ranges.into();
+        // Partitions may stand in another order than their keys.
+        ranges.sort_by(|a, b| a.start.cmp(&b.start));
+        if view.is_known_here_only(&ranges) {
+            // Only here they are known.
+            if let (Some(profile), Some(originals)) = (&ctx.profile, &originals) {
+                profile.add_copy(originals, &input);
+            }
+            return operator::open(&input, &ctx);
+        }
+        Ok(computed(&view, ranges, job, schema, node, &ctx))
+    };
+    Ok(futures::stream::once(started).try_flatten().boxed())
+}
+
+/// A plan as it is sent to the stores.
+pub(crate) fn computation(plan: &StorePlan, keep_order: bool, ctx: &ExecContext) -> Computation {
+    let settings = &ctx.statement.settings;
+    Computation {
+        kind: wire::REQUEST_KIND,
+        plan: wire::encode_plan(plan, &ctx.eval, settings.memory_quota_bytes as u64),
+        desc: plan.desc,
+        keep_order,
+        concurrency: settings.scan_concurrency,
+        first_page_rows: 0,
+        takes_kept_answers: settings.result_cache && plan.is_repeatable(),
+    }
+}
+
+/// What the stores compute of ranges in key order. `node` is who is said to have asked for it.
+pub(crate) fn computed(
+    view: &ReadView,
+    ranges: Vec<KeyRange>,
+    job: Computation,
+    schema: SchemaRef,
+    node: usize,
+    ctx: &ExecContext,
+) -> RowStream {
+    let computing = view.compute(ranges, job);
+    pages(Gathering { computing, schema, ctx: ctx.clone(), node, batches: VecDeque::new() })
+}
+
+/// The table that a chain reads.
+fn access_of(plan: &PhysicalPlan) -> Result<&TableAccess> {
+    match (&plan.node, plan.inputs().first()) {
+        (PhysicalNode::TableReader(reader), _) => Ok(&reader.access),
+        (PhysicalNode::IndexReader(reader), _) => Ok(&reader.access),
+        (_, Some(input)) => access_of(input),
+        (_, None) => Err(Error::internal("no store can read this")),
+    }
+}
+
+/// What of the chain is not a step.
+struct Chain {
+    spec: Arc<ScanSpec>,
+    ranges: VecDeque<KeyRange>,
+    desc: bool,
+    /// Rows that a reader has to give at most.
+    wanted: Option<usize>,
+}
+
+/// The steps of a chain, the reader's first.
+fn chain(plan: &PhysicalPlan, steps: &mut Vec<Step>, ctx: &ExecContext) -> Result<Chain> {
+    let limit_of = |clause: &Option<LimitClause>| -> Result<Option<usize>> {
+        let bounds = clause.as_ref().map(|clause| limit::bounds(clause, &ctx.eval)).transpose()?;
+        Ok(bounds.map(limit::Bounds::fetch).filter(|fetch| *fetch != usize::MAX))
+    };
+    let mut read = |predicates: &[Expr], limit: Option<usize>| {
+        if !predicates.is_empty() {
+            steps.push(Step::Filter(predicates.to_vec()));
+        }
+        steps.extend(limit.map(Step::Limit));
+    };
+    match &plan.node {
+        PhysicalNode::TableReader(reader) => {
+            let ranges = key_ranges::of_table(&reader.access, &reader.conditions, &ctx.eval)?;
+            let wanted = limit_of(&reader.limit)?;
+            read(&reader.filter, wanted);
+            Ok(Chain { spec: rows_spec(&reader.access, &ctx.eval)?, ranges, desc: reader.desc, wanted })
+        }
+        PhysicalNode::IndexReader(reader) => {
+            let index = &reader.index;
+            let ranges = key_ranges::of_index(&reader.access, index, &reader.conditions, &ctx.eval)?;
+            let wanted = limit_of(&reader.limit)?;
+            read(&reader.filter, wanted);
+            Ok(Chain { spec: entries_spec(&reader.access, index), ranges, desc: reader.desc, wanted })
+        }
+        PhysicalNode::Filter { input, predicates } => {
+            let below = chain(input, steps, ctx)?;
+            steps.push(Step::Filter(predicates.clone()));
+            Ok(below)
+        }
+        PhysicalNode::Project { input, exprs } => {
+            let below = chain(input, steps, ctx)?;
+            steps.push(Step::Project(exprs.clone()));
+            Ok(below)
+        }
+        PhysicalNode::Aggregate(node) => {
+            let below = chain(&node.input, steps, ctx)?;
+            let calls = node.calls.iter().map(AggregateCall::resolvable).collect();
+            steps.push(Step::Aggregate { group: node.group.clone(), calls, streams: node.streams });
+            Ok(below)
+        }
+        PhysicalNode::Sort { input, keys, limit } => {
+            let below = chain(input, steps, ctx)?;
+            let keys = keys.iter().map(|key| (key.expr.clone(), key.desc)).collect();
+            let limit = limit_of(limit)?.unwrap_or(usize::MAX);
+            steps.push(Step::TopN { keys, limit });
+            Ok(below)
+        }
+        PhysicalNode::Limit { input, limit } => {
+            let below = chain(input, steps, ctx)?;
+            let wanted = limit_of(&Some(limit.clone()))?;
+            steps.extend(wanted.map(Step::Limit));
+            Ok(Chain { wanted, ..below })
+        }
+        _ => Err(Error::internal("a store cannot run this part of a plan")),
+    }
+}
+
+struct Gathering {
+    computing: Computing,
+    schema: SchemaRef,
+    ctx: ExecContext,
+    node: usize,
+    batches: VecDeque<RecordBatch>,
+}
+
+fn pages(state: Gathering) -> RowStream {
+    futures::stream::try_unfold(state, |mut state| async move {
+        Ok(state.next().await?.map(|batch| (batch, state)))
+    })
+    .boxed()
+}
+
+impl Gathering {
+    async fn next(&mut self) -> Result<Option<RecordBatch>> {
+        loop {
+            if let Some(batch) = self.batches.pop_front() {
+                let columns = batch.columns().to_vec();
+                return filter::batch(&self.schema, columns, batch.num_rows()).map(Some);
+            }
+            self.ctx.statement.check_cancelled()?;
+            let page = self.computing.next_page().await?;
+            self.note(page.is_none());
+            let Some(page) = page else { return Ok(None) };
+            let answer = copr::Answer::decode(page.data)
+                .map_err(|e| Error::internal(format!("a store's answer cannot be read: {e}")))?;
+            self.take(answer, page.was_kept)?;
+        }
+    }
+
+    fn take(&mut self, answer: copr::Answer, was_kept: bool) -> Result<()> {
+        let warnings: &Warnings = &self.ctx.eval.warnings;
+        wire::add_warnings(warnings, answer.warnings, answer.warning_count);
+        if let Some(error) = answer.error {
+            return Err(wire::decode_error(error).into());
+        }
+        if let Some(summary) = &answer.summary {
+            self.ctx.eval.stage.examine(summary.scanned_keys);
+        }
+        if let (Some(profile), Some(summary)) = (&self.ctx.profile, answer.summary) {
+            profile.add_store_work(self.node, |work: &mut StoreWork| {
+                if was_kept {
+                    work.kept_answers += 1;
+                    return;
+                }
+                work.scanned_keys += summary.scanned_keys;
+                work.filed_keys += summary.filed_keys;
+                work.skipped_keys += summary.skipped_keys;
+                work.kept_keys += summary.kept_keys;
+                work.returned_rows += summary.returned_rows;
+                work.store_time_ns += summary.time_ns;
+            });
+        }
+        if !answer.rows.is_empty() {
+            self.batches.extend(wire::decode_batches(answer.rows)?);
+        }
+        Ok(())
+    }
+
+    /// Tells EXPLAIN ANALYZE what it took.
+    fn note(&self, at_end: bool) {
+        if let Some(profile) = self.ctx.profile.as_ref().filter(|_| at_end) {
+            let stats = self.computing.stats();
+            profile.add_store_work(self.node, |work: &mut StoreWork| {
+                work.regions += stats.regions.load(Ordering::Relaxed);
+                work.requests += stats.requests.load(Ordering::Relaxed);
+                work.retries += stats.retries.load(Ordering::Relaxed);
+                work.bytes += stats.bytes.load(Ordering::Relaxed);
+            });
+        }
+    }
+}

@@ -1,0 +1,36 @@
+//! Rows restored from the entries of a covering index.
+
+use futures::StreamExt;
+
+use super::key_ranges;
+use super::row_batch::BatchDecoder;
+use super::table_reader::{Pages, left};
+use crate::operator::{ExecContext, RowStream};
+use crate::operator::{filter, limit};
+use rutile_error::Result;
+use rutile_planner::plan::SchemaRef;
+use rutile_planner::plan::physical::IndexReader;
+
+pub(crate) fn open(reader: &IndexReader, schema: &SchemaRef, ctx: &ExecContext) -> Result<RowStream> {
+    let ranges = key_ranges::of_index(&reader.access, &reader.index, &reader.conditions, &ctx.eval)?;
+    let bounds = reader.limit.as_ref().map(|clause| limit::bounds(clause, &ctx.eval)).transpose()?;
+    let decoder = BatchDecoder::of_entries(&reader.access, &reader.index, schema.arrow(), &ctx.eval);
+    let bounds_of_pairs = bounds.filter(|_| reader.filter.is_empty());
+    let pages = Pages::new(ranges, reader.desc, reader.keep_order, false, bounds_of_pairs);
+    let state = (reader.clone(), decoder, pages, ctx.clone(), left(bounds));
+    Ok(futures::stream::try_unfold(state, |(reader, mut decoder, mut pages, ctx, mut left)| async move {
+        while left > 0 {
+            ctx.statement.check_cancelled()?;
+            let view = ctx.view(&reader.access).await?;
+            let Some(pairs) = pages.next(&view).await? else { return Ok(None) };
+            let batch = filter::filter(decoder.decode(&pairs)?, &reader.filter, &ctx.eval)?;
+            if batch.num_rows() > 0 {
+                let batch = batch.slice(0, batch.num_rows().min(left));
+                left -= batch.num_rows();
+                return Ok(Some((batch, (reader, decoder, pages, ctx, left))));
+            }
+        }
+        Ok(None)
+    })
+    .boxed())
+}

@@ -1,0 +1,590 @@
+//! From access conditions to ranges of keys, with the values of this execution.
+//!
+//! A condition on one key column is a set of intervals of that column's encoded bytes, which order as the values do; sets are
+//! intersected and united as bytes. Points of leading columns become prefixes; the last column's intervals end the keys.
+
+mod place;
+
+use std::collections::VecDeque;
+
+use rutile_client::KeyRange;
+use rutile_expr::func::string::like::Pattern;
+use rutile_expr::index_key::{self, KeyPart};
+use rutile_expr::types::field_type::Family;
+use rutile_expr::types::{Datum, FieldType};
+use rutile_expr::{EvalContext, Expr};
+use rutile_proto::codec;
+
+pub use self::place::point_value;
+use self::place::{Place, place_of};
+use super::partitions;
+use rutile_catalog::model::{ColumnId, HandleKind, IndexColumnInfo, IndexInfo, TableInfo};
+use rutile_catalog::table::index::{encode_value, index_prefix, key_part};
+use rutile_catalog::table::row::{Handle, key_in, row_prefix};
+use rutile_error::Result;
+use rutile_planner::plan::physical::TableAccess;
+use rutile_planner::plan::range::{AccessConditions, RangeExpr, RangeOp};
+
+/// The keys of a table's rows that conditions on its handle select; within each partition in order, not overlapping.
+pub fn of_table(
+    access: &TableAccess,
+    conditions: &AccessConditions,
+    eval: &EvalContext,
+) -> Result<VecDeque<KeyRange>> {
+    let table = &access.table;
+    let parts: Vec<Part<'_>> = match (&table.handle, table.primary()) {
+        (HandleKind::Int { offset }, _) => vec![Part { ty: &table.columns[*offset].ty, info: None }],
+        (HandleKind::Common, Some(primary)) => index_parts(table, primary),
+        _ => Vec::new(),
+    };
+    let first = match table.handle {
+        HandleKind::Int { offset } => Some(offset),
+        _ => parts.first().and_then(|part| part.info).map(|info| info.offset),
+    };
+    let prefix = row_prefix(table.id);
+    let prefix_len = prefix.len();
+    let ranges = ranges(prefix, &parts, conditions, eval)?;
+    in_partitions(access, ranges, (first.zip(parts.into_iter().next()), prefix_len), eval)
+}
+
+/// The keys of an index's entries that conditions select.
+pub fn of_index(
+    access: &TableAccess,
+    index: &IndexInfo,
+    conditions: &AccessConditions,
+    eval: &EvalContext,
+) -> Result<VecDeque<KeyRange>> {
+    let table = &access.table;
+    let (prefix, parts) = (index_prefix(table, index), index_parts(table, index));
+    let prefix_len = prefix.len();
+    let ranges = ranges(prefix, &parts, conditions, eval)?;
+    let first = index.columns.first().filter(|part| part.prefix.is_none() && !part.multi);
+    in_partitions(
+        access,
+        ranges,
+        (first.map(|part| part.offset).zip(parts.into_iter().next()), prefix_len),
+        eval,
+    )
+}
+
+/// The same keys in each partition that is read; where a key's first column says the partition, only there. `prefix_len`: of what all keys
+/// of the table or index begin with.
+fn in_partitions(
+    access: &TableAccess,
+    ranges: VecDeque<KeyRange>,
+    (first, prefix_len): (Option<(usize, Part<'_>)>, usize),
+    eval: &EvalContext,
+) -> Result<VecDeque<KeyRange>> {
+    let Some(read) = &access.partitions else { return Ok(ranges) };
+    let places = partitions::places(read, &access.table, eval)?;
+    let mut homes = Vec::new();
+    if let Some((offset, part)) = first.filter(|_| places.len() > 1 && ranges.len() > 1) {
+        for range in &ranges {
+            let value = part.only_value(range, prefix_len);
+            homes.push(
+                value.map(|value| partitions::home_of(read, &access.table, offset, value)).transpose()?,
+            );
+        }
+    }
+    let mut all = VecDeque::with_capacity(ranges.len());
+    for place in places {
+        let id = access.table.partitioning.as_ref().map_or(access.table.id, |all| all.at(place).id);
+        for (number, range) in ranges.iter().enumerate() {
+            let home = homes.get(number).and_then(Option::as_ref);
+            if home.is_none_or(|home| home.may_be(place)) {
+                all.push_back(KeyRange::new(key_in(id, &range.start), key_in(id, &range.end)));
+            }
+        }
+    }
+    Ok(all)
+}
+
+/// The keys that conditions on the leading ones of these columns select, with nothing before them; an empty end is none.
+pub fn of_types(
+    types: &[FieldType],
+    mut conditions: Vec<Vec<RangeExpr>>,
+    eval: &EvalContext,
+) -> Result<VecDeque<KeyRange>> {
+    let leading = conditions.iter().take_while(|conditions| !conditions.is_empty()).count();
+    conditions.truncate(leading);
+    let parts: Vec<Part<'_>> = types.iter().map(|ty| Part { ty, info: Some(&WHOLE) }).collect();
+    let conditions = AccessConditions { columns: conditions, keys: None };
+    ranges(Vec::new(), &parts, &conditions, eval)
+}
+
+/// A part of a key that is no index's.
+static WHOLE: IndexColumnInfo =
+    IndexColumnInfo { column: ColumnId(0), offset: 0, prefix: None, desc: false, multi: false };
+
+/// Neighbouring integers that are taken one by one.
+const NEIGHBOURS_MAX: i128 = 32;
+
+/// The values that conditions leave to a column, if they are few.
+pub fn points(ty: &FieldType, conditions: &[RangeExpr], eval: &EvalContext) -> Result<Option<Vec<Datum>>> {
+    let part = Part { ty, info: Some(&WHOLE) };
+    let mut listed: Option<Vec<Datum>> = None;
+    for condition in conditions {
+        if let Some(values) = values_of(condition, ty, eval)?
+            && listed.as_ref().is_none_or(|listed| values.len() < listed.len())
+        {
+            listed = Some(values);
+        }
+    }
+    if listed.is_none() && (conditions.is_empty() || ty.family() != Family::Int) {
+        return Ok(None);
+    }
+    let left = part.all_of(conditions, eval)?;
+    let Some(mut values) = listed else { return Ok(neighbours(&left, ty)) };
+    let mut kept = Vec::with_capacity(values.len());
+    for value in values.drain(..) {
+        if !common(&[Interval::point(part.encode(&value)?)], &left).is_empty() {
+            kept.push(value);
+        }
+    }
+    Ok(Some(kept))
+}
+
+/// The values that one condition allows, if it lists them.
+fn values_of(condition: &RangeExpr, ty: &FieldType, eval: &EvalContext) -> Result<Option<Vec<Datum>>> {
+    let place = |value: &Expr| -> Result<Option<Datum>> { Ok(point_value(value.eval_scalar(eval)?, ty)) };
+    Ok(match condition {
+        RangeExpr::Cmp { op: RangeOp::Eq, value } => Some(place(value)?.into_iter().collect()),
+        RangeExpr::Cmp { op: RangeOp::NullEq, value } => match value.eval_scalar(eval)? {
+            Datum::Null => Some(vec![Datum::Null]),
+            value => Some(point_value(value, ty).into_iter().collect()),
+        },
+        RangeExpr::In(list) => {
+            let mut values = Vec::with_capacity(list.len());
+            for value in list {
+                values.extend(place(value)?);
+            }
+            Some(values)
+        }
+        RangeExpr::IsNull => Some(vec![Datum::Null]),
+        RangeExpr::Or(alternatives) => {
+            let mut any = Vec::new();
+            for alternative in alternatives {
+                match points(ty, alternative, eval)? {
+                    Some(values) => any.extend(values),
+                    None => return Ok(None),
+                }
+            }
+            Some(any)
+        }
+        RangeExpr::Cmp { .. } | RangeExpr::IsNotNull | RangeExpr::Like { .. } => None,
+    })
+}
+
+/// The integers in some intervals, if they are few.
+fn neighbours(intervals: &[Interval], ty: &FieldType) -> Option<Vec<Datum>> {
+    let number = |edge: &Edge| match index_key::decode(&mut &edge.bytes[..], &KeyPart::new(ty)) {
+        Ok(Some(Datum::Int(value))) => Some(i128::from(value) + i128::from(edge.after)),
+        Ok(Some(Datum::UInt(value))) => Some(i128::from(value) + i128::from(edge.after)),
+        _ => None,
+    };
+    let mut values = Vec::new();
+    for interval in intervals {
+        let (low, high) = (number(&interval.low)?, number(&interval.high)?);
+        if high - low + values.len() as i128 > NEIGHBOURS_MAX {
+            return None;
+        }
+        let datum = |value| if ty.unsigned { Datum::UInt(value as u64) } else { Datum::Int(value as i64) };
+        values.extend((low..high).map(datum));
+    }
+    Some(values)
+}
+
+/// A column of a key; `info` is `None` for an integer handle.
+struct Part<'a> {
+    ty: &'a FieldType,
+    info: Option<&'a IndexColumnInfo>,
+}
+
+fn index_parts<'a>(table: &'a TableInfo, index: &'a IndexInfo) -> Vec<Part<'a>> {
+    index
+        .columns
+        .iter()
+        .map(|info| Part { ty: table.columns[info.offset].key_type(), info: Some(info) })
+        .collect()
+}
+
+/// A place between keys: just before all keys that begin with `bytes`, or just after them. Empty bytes begin every key.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Edge {
+    bytes: Vec<u8>,
+    after: bool,
+}
+
+impl Edge {
+    const START: Edge = Edge { bytes: Vec::new(), after: false };
+    const END: Edge = Edge { bytes: Vec::new(), after: true };
+
+    fn before(bytes: Vec<u8>) -> Edge {
+        Edge { bytes, after: false }
+    }
+
+    fn after(bytes: Vec<u8>) -> Edge {
+        Edge { bytes, after: true }
+    }
+
+    fn compare(&self, other: &Edge) -> std::cmp::Ordering {
+        let common = self.bytes.len().min(other.bytes.len());
+        self.bytes[..common].cmp(&other.bytes[..common]).then_with(|| {
+            // One is a prefix of the other: its two edges enclose whatever begins with it.
+            match self.bytes.len().cmp(&other.bytes.len()) {
+                std::cmp::Ordering::Equal => self.after.cmp(&other.after),
+                std::cmp::Ordering::Less if self.after => std::cmp::Ordering::Greater,
+                std::cmp::Ordering::Less => std::cmp::Ordering::Less,
+                std::cmp::Ordering::Greater if other.after => std::cmp::Ordering::Less,
+                std::cmp::Ordering::Greater => std::cmp::Ordering::Greater,
+            }
+        })
+    }
+
+    fn inverted(self) -> Edge {
+        Edge { bytes: self.bytes.into_iter().map(|byte| !byte).collect(), after: !self.after }
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Interval {
+    low: Edge,
+    high: Edge,
+}
+
+impl Interval {
+    fn point(bytes: Vec<u8>) -> Interval {
+        Interval { low: Edge::before(bytes.clone()), high: Edge::after(bytes) }
+    }
+
+    fn is_empty(&self) -> bool {
+        self.low.compare(&self.high).is_ge()
+    }
+
+    fn is_point(&self) -> bool {
+        !self.low.after && self.high.after && self.low.bytes == self.high.bytes && !self.low.bytes.is_empty()
+    }
+}
+
+fn ranges(
+    prefix: Vec<u8>,
+    parts: &[Part<'_>],
+    conditions: &AccessConditions,
+    eval: &EvalContext,
+) -> Result<VecDeque<KeyRange>> {
+    if let Some(keys) = &conditions.keys {
+        return beginnings(&prefix, parts, keys);
+    }
+    let mut prefixes = vec![prefix];
+    let mut found: Vec<(Edge, Edge)> = Vec::new();
+    let last = conditions.columns.len().min(parts.len());
+    for (place, part) in parts.iter().enumerate().take(last) {
+        let mut intervals = part.all_of(&conditions.columns[place], eval)?;
+        if part.info.is_some_and(|info| info.desc) {
+            let invert = |interval: Interval| Interval {
+                low: interval.high.inverted(),
+                high: interval.low.inverted(),
+            };
+            intervals = intervals.into_iter().rev().map(invert).collect();
+        }
+        if place + 1 < last && intervals.iter().all(Interval::is_point) {
+            let extend = |prefix: &Vec<u8>| {
+                let prefix = prefix.clone();
+                intervals
+                    .iter()
+                    .map(move |interval| [prefix.as_slice(), &interval.low.bytes].concat())
+                    .collect::<Vec<_>>()
+            };
+            prefixes = prefixes.iter().flat_map(extend).collect();
+            continue;
+        }
+        for prefix in &prefixes {
+            let whole =
+                |edge: &Edge| Edge { bytes: [prefix.as_slice(), &edge.bytes].concat(), after: edge.after };
+            found.extend(intervals.iter().map(|interval| (whole(&interval.low), whole(&interval.high))));
+        }
+        return Ok(found.into_iter().map(|(low, high)| KeyRange::new(key(low), key(high))).collect());
+    }
+    Ok(prefixes.iter().map(|prefix| KeyRange::prefix(prefix)).collect())
+}
+
+/// What begins with one of several values of the leading columns.
+fn beginnings(prefix: &[u8], parts: &[Part<'_>], keys: &[Vec<Datum>]) -> Result<VecDeque<KeyRange>> {
+    let mut found = Vec::with_capacity(keys.len());
+    'keys: for key in keys {
+        let mut bytes = prefix.to_vec();
+        for (part, value) in parts.iter().zip(key) {
+            let Some(value) = point_value(value.clone(), part.ty) else { continue 'keys };
+            let encoded = part.encode(&value)?;
+            match part.info {
+                Some(info) if info.desc => bytes.extend(encoded.iter().map(|byte| !byte)),
+                _ => bytes.extend(encoded),
+            }
+        }
+        found.push(bytes);
+    }
+    found.sort_unstable();
+    found.dedup();
+    Ok(found.iter().map(|bytes| KeyRange::prefix(bytes)).collect())
+}
+
+fn key(edge: Edge) -> bytes::Bytes {
+    if edge.after { codec::prefix_next(&edge.bytes) } else { edge.bytes.into() }
+}
+
+impl Part<'_> {
+    /// The value that all keys of a range have, if it is one and the key tells it.
+    fn only_value(&self, range: &KeyRange, prefix_len: usize) -> Option<Datum> {
+        let key = range.start.get(prefix_len..)?;
+        let (value, rest) = match self.info {
+            Some(info) => {
+                let mut rest = key;
+                (index_key::decode(&mut rest, &key_part(self.ty, info)).ok()??, rest)
+            }
+            None => {
+                let (handle, rest) = key.split_at_checked(8)?;
+                let handle = Handle::Int(u64::from_be_bytes(handle.try_into().ok()?));
+                (handle.to_datum(self.ty.unsigned)?, rest)
+            }
+        };
+        let behind = codec::prefix_next(&range.start[..range.start.len() - rest.len()]);
+        (range.end <= behind).then_some(value)
+    }
+
+    /// Ascending encoding of a value.
+    fn encode(&self, value: &Datum) -> Result<Vec<u8>> {
+        let mut out = Vec::with_capacity(16);
+        match self.info {
+            Some(info) => {
+                encode_value(&mut out, value, self.ty, &IndexColumnInfo { desc: false, ..info.clone() })?
+            }
+            None => {
+                if let Some(handle) = Handle::of_datum(value) {
+                    handle.encode(&mut out);
+                }
+            }
+        }
+        Ok(out)
+    }
+
+    /// Where the values that are not NULL begin.
+    fn not_null(&self) -> Result<Edge> {
+        match self.info {
+            Some(_) => Ok(Edge::after(self.encode(&Datum::Null)?)),
+            None => Ok(Edge::START),
+        }
+    }
+
+    /// The intervals that satisfy all conditions; in order, not overlapping.
+    fn all_of(&self, conditions: &[RangeExpr], eval: &EvalContext) -> Result<Vec<Interval>> {
+        let mut left = vec![Interval { low: Edge::START, high: Edge::END }];
+        for condition in conditions {
+            left = common(&left, &self.intervals(condition, eval)?);
+        }
+        Ok(left)
+    }
+
+    fn intervals(&self, condition: &RangeExpr, eval: &EvalContext) -> Result<Vec<Interval>> {
+        match condition {
+            RangeExpr::Cmp { op, value } => self.comparison(*op, value, eval),
+            RangeExpr::In(list) => {
+                let mut all = Vec::with_capacity(list.len());
+                for value in list {
+                    all.extend(self.comparison(RangeOp::Eq, value, eval)?);
+                }
+                Ok(united(all))
+            }
+            RangeExpr::IsNull => self.null(),
+            RangeExpr::IsNotNull => Ok(vec![Interval { low: self.not_null()?, high: Edge::END }]),
+            RangeExpr::Like { pattern, escape } => self.like(pattern, *escape, eval),
+            RangeExpr::Or(alternatives) => {
+                let mut all = Vec::new();
+                for alternative in alternatives {
+                    all.extend(self.all_of(alternative, eval)?);
+                }
+                Ok(united(all))
+            }
+        }
+    }
+
+    fn null(&self) -> Result<Vec<Interval>> {
+        match self.info {
+            Some(_) => Ok(vec![Interval::point(self.encode(&Datum::Null)?)]),
+            None => Ok(Vec::new()),
+        }
+    }
+
+    fn comparison(&self, op: RangeOp, value: &Expr, eval: &EvalContext) -> Result<Vec<Interval>> {
+        let place = place_of(value.eval_scalar(eval)?, self.ty);
+        let cut = self.info.is_some_and(|info| info.prefix.is_some());
+        let interval = match (place, op) {
+            (Place::Null, RangeOp::NullEq) => return self.null(),
+            (Place::Null, _) => return Ok(Vec::new()),
+            (Place::Exact(v), RangeOp::Eq | RangeOp::NullEq) => Interval::point(self.encode(&v)?),
+            (_, RangeOp::Eq | RangeOp::NullEq) => return Ok(Vec::new()),
+            // What shares the prefix may be on either side.
+            (Place::Exact(v), RangeOp::Lt) if !cut => {
+                Interval { low: self.not_null()?, high: Edge::before(self.encode(&v)?) }
+            }
+            (Place::Exact(v), RangeOp::Gt) if !cut => {
+                Interval { low: Edge::after(self.encode(&v)?), high: Edge::END }
+            }
+            (Place::Exact(v), RangeOp::Ge | RangeOp::Gt) => {
+                Interval { low: Edge::before(self.encode(&v)?), high: Edge::END }
+            }
+            (Place::Exact(v) | Place::JustAbove(v), RangeOp::Lt | RangeOp::Le) => {
+                Interval { low: self.not_null()?, high: Edge::after(self.encode(&v)?) }
+            }
+            (Place::JustAbove(v), RangeOp::Gt | RangeOp::Ge) => {
+                Interval { low: Edge::after(self.encode(&v)?), high: Edge::END }
+            }
+            (Place::BelowAll, RangeOp::Gt | RangeOp::Ge) | (Place::AboveAll, RangeOp::Lt | RangeOp::Le) => {
+                Interval { low: self.not_null()?, high: Edge::END }
+            }
+            (Place::BelowAll | Place::AboveAll, _) => return Ok(Vec::new()),
+        };
+        Ok(if interval.is_empty() { Vec::new() } else { vec![interval] })
+    }
+
+    /// What begins with the pattern's literal beginning.
+    fn like(&self, pattern: &Expr, escape: Option<char>, eval: &EvalContext) -> Result<Vec<Interval>> {
+        let pattern = pattern.eval_scalar(eval)?;
+        let all = Interval { low: self.not_null()?, high: Edge::END };
+        let Some(text) = pattern.as_bytes() else {
+            return Ok(if pattern.is_null() { Vec::new() } else { vec![all] });
+        };
+        let chars_max = self.info.and_then(|info| info.prefix).map_or(usize::MAX, |chars| chars as usize);
+        let sort_key = Pattern::new(text, escape, self.ty.collation).sort_key_prefix(chars_max);
+        if sort_key.is_empty() {
+            return Ok(vec![all]);
+        }
+        let mut bytes = self.not_null_flag()?;
+        bytes.extend(open_bytes(&sort_key));
+        Ok(vec![Interval { low: Edge::before(bytes.clone()), high: Edge::after(bytes) }])
+    }
+
+    /// What every value that is not NULL begins with.
+    fn not_null_flag(&self) -> Result<Vec<u8>> {
+        let empty = self.encode(&Datum::String(String::new()))?;
+        Ok(empty.into_iter().take(1).collect())
+    }
+}
+
+/// The memcomparable bytes of a string, without what comes after its last whole byte: what longer strings begin with, too.
+fn open_bytes(key: &[u8]) -> Vec<u8> {
+    let mut out = Vec::with_capacity(key.len() / 8 * 9 + 8);
+    for group in key.chunks(8) {
+        out.extend_from_slice(group);
+        if group.len() == 8 {
+            // A marker below 0xFF only ends a string exactly here; both must stay inside.
+            out.push(0xFF);
+        }
+    }
+    if key.len().is_multiple_of(8) {
+        out.pop();
+    }
+    out
+}
+
+/// What two sets of intervals have in common, each in order and without overlaps.
+fn common(left: &[Interval], right: &[Interval]) -> Vec<Interval> {
+    let (mut left, mut right) = (left.iter().peekable(), right.iter().peekable());
+    let mut both = Vec::new();
+    while let (Some(a), Some(b)) = (left.peek(), right.peek()) {
+        let low = if a.low.compare(&b.low).is_ge() { &a.low } else { &b.low };
+        let first = a.high.compare(&b.high).is_le();
+        let high = if first { &a.high } else { &b.high };
+        if low.compare(high).is_lt() {
+            both.push(Interval { low: low.clone(), high: high.clone() });
+        }
+        if first {
+            left.next()
+        } else {
+            right.next()
+        };
+    }
+    both
+}
+
+/// Sorts intervals and joins those that touch; empty ones vanish.
+fn united(mut intervals: Vec<Interval>) -> Vec<Interval> {
+    intervals.retain(|interval| !interval.is_empty());
+    intervals.sort_by(|a, b| a.low.compare(&b.low));
+    let mut out: Vec<Interval> = Vec::with_capacity(intervals.len());
+    for interval in intervals {
+        match out.last_mut() {
+            Some(last) if interval.low.compare(&last.high).is_lt() => {
+                if interval.high.compare(&last.high).is_gt() {
+                    last.high = interval.high;
+                }
+            }
+            _ => out.push(interval),
+        }
+    }
+    out
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn int_part(ty: &FieldType) -> Part<'_> {
+        Part { ty, info: None }
+    }
+
+    fn int_edges(conditions: &[RangeExpr]) -> Vec<(Option<i64>, Option<i64>)> {
+        let ty = FieldType::bigint();
+        let eval = EvalContext::default();
+        let value = |edge: &Edge| {
+            let bytes: [u8; 8] = edge.bytes.as_slice().try_into().ok()?;
+            let value = (u64::from_be_bytes(bytes) ^ (1 << 63)) as i64;
+            Some(if edge.after { value + 1 } else { value })
+        };
+        let intervals = int_part(&ty).all_of(conditions, &eval).expect("integers");
+        intervals.iter().map(|interval| (value(&interval.low), value(&interval.high))).collect()
+    }
+
+    fn cmp(op: RangeOp, value: i64) -> RangeExpr {
+        RangeExpr::Cmp { op, value: Expr::int(value) }
+    }
+
+    #[test]
+    fn conditions_on_a_column_intersect() {
+        let both = [cmp(RangeOp::Gt, 3), cmp(RangeOp::Le, 9)];
+        assert_eq!(int_edges(&both), [(Some(4), Some(10))]);
+        assert_eq!(int_edges(&[cmp(RangeOp::Lt, 3), cmp(RangeOp::Gt, 3)]), []);
+        assert_eq!(int_edges(&[cmp(RangeOp::Ge, 3)]), [(Some(3), None)]);
+    }
+
+    #[test]
+    fn long_lists_on_one_column_intersect_in_one_pass() {
+        let list = |from: i64| RangeExpr::In((from..from + 100_000).map(Expr::int).collect());
+        assert_eq!(int_edges(&[list(0), list(99_999)]), [(Some(99_999), Some(100_000))]);
+    }
+
+    #[test]
+    fn alternatives_unite_without_repeating_keys() {
+        let list = RangeExpr::In(vec![Expr::int(5), Expr::int(2), Expr::int(5)]);
+        assert_eq!(int_edges(&[list]), [(Some(2), Some(3)), (Some(5), Some(6))]);
+        let or = RangeExpr::Or(vec![
+            vec![cmp(RangeOp::Lt, 4)],
+            vec![cmp(RangeOp::Le, 2)],
+            vec![cmp(RangeOp::Gt, 8)],
+        ]);
+        assert_eq!(int_edges(&[or]), [(None, Some(4)), (Some(9), None)]);
+    }
+
+    #[test]
+    fn fractions_fall_between_integers() {
+        let half = |op| RangeExpr::Cmp { op, value: Expr::number("2.5").expect("a number") };
+        assert_eq!(int_edges(&[half(RangeOp::Gt)]), [(Some(3), None)]);
+        assert_eq!(int_edges(&[half(RangeOp::Le)]), [(None, Some(3))]);
+        assert_eq!(int_edges(&[half(RangeOp::Eq)]), []);
+    }
+
+    #[test]
+    fn null_selects_nothing() {
+        let null = RangeExpr::Cmp { op: RangeOp::Eq, value: Expr::null() };
+        assert_eq!(int_edges(&[null]), []);
+    }
+}

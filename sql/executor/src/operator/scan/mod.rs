@@ -1,0 +1,14 @@
+//! Operators that read tables and indexes: point gets, range scans, index lookups and coprocessor requests.
+
+pub mod batch_point_get;
+pub mod gather;
+pub mod index_lookup;
+pub mod index_reader;
+pub mod key_ranges;
+pub mod mem_table;
+pub mod partitions;
+pub mod point_get;
+pub mod point_read;
+pub mod row_batch;
+pub(crate) mod row_fetch;
+pub mod table_reader;

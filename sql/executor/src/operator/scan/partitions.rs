@@ -1,0 +1,351 @@
+//! Which partitions a reader visits, by the values of this execution.
+//!
+//! Where conditions leave a few values to each column of the partitioning function, the function itself says where rows with them are. RANGE
+//! and LIST are also compared as keys: what conditions select are ranges of the same bytes that partitions begin and end with. A function
+//! that only grows takes conditions on its column over to its own values.
+
+use std::collections::BTreeSet;
+
+use rutile_client::KeyRange;
+use rutile_expr::index_key::{self, KeyPart};
+use rutile_expr::types::{Datum, FieldType, MysqlType};
+use rutile_expr::{EvalContext, Expr};
+
+use super::key_ranges;
+use rutile_catalog::model::partition::router::{Division, PartitionKey, Places};
+use rutile_catalog::model::timestamp::to_storage;
+use rutile_catalog::model::{TableId, TableInfo};
+use rutile_error::{Error, Result};
+use rutile_planner::plan::physical::{PartitionRead, TableAccess};
+use rutile_planner::plan::range::{RangeExpr, RangeOp};
+
+/// So many rows are tried at most to find out where they would be.
+const TRIALS_MAX: usize = 1024;
+
+/// What a table's keys to be read begin with, in the order of its partitions.
+pub fn ids(access: &TableAccess, eval: &EvalContext) -> Result<Vec<TableId>> {
+    let table = &access.table;
+    let (Some(read), Some(partitioning)) = (&access.partitions, &table.partitioning) else {
+        return Ok(vec![table.id]);
+    };
+    Ok(places(read, table, eval)?.into_iter().map(|place| partitioning.at(place).id).collect())
+}
+
+/// The names of what is read, as EXPLAIN shows them: `None` for a table without partitions.
+pub fn names(access: &TableAccess, eval: &EvalContext) -> Option<String> {
+    let (read, partitioning) = (access.partitions.as_ref()?, access.table.partitioning.as_ref()?);
+    // A subquery's value may be missing.
+    let places = places(read, &access.table, eval).ok()?;
+    if places.len() == partitioning.physical().count() {
+        return Some("all".to_owned());
+    }
+    let name = |place: usize| {
+        let partition = &partitioning.partitions[place / partitioning.parts_each()].name;
+        match &partitioning.sub {
+            Some(_) => format!("{partition}_{}", partitioning.at(place).name),
+            None => partition.clone(),
+        }
+    };
+    Some(if places.is_empty() {
+        "none".to_owned()
+    } else {
+        places.into_iter().map(name).collect::<Vec<_>>().join(",")
+    })
+}
+
+/// The partitions to be read, by their places among those with keys of their own.
+pub fn places(read: &PartitionRead, table: &TableInfo, eval: &EvalContext) -> Result<Vec<usize>> {
+    let Some(partitioning) = &table.partitioning else { return Ok(vec![0]) };
+    let each = read.router.parts_each;
+    let choice = Choice { read, table, eval };
+    let top = choice.of(&read.router.top)?;
+    let sub = read.router.sub.as_ref().map(|sub| choice.of(sub)).transpose()?.flatten();
+    let is_read = |place: &usize| {
+        read.named.as_ref().is_none_or(|named| named.contains(place))
+            && top.as_ref().is_none_or(|top| top.contains(&(place / each)))
+            && sub.as_ref().is_none_or(|sub| sub.contains(&(place % each)))
+    };
+    Ok((0..partitioning.partitions.len() * each).filter(is_read).collect())
+}
+
+/// The table as which keys with these values are made, and whose rows they are: `None` if the statement leaves that partition out, or there is
+/// none for them. `columns`: the offsets of the values, which are as stored; those that the partitioning looks at are among them.
+pub fn of_values<'a>(
+    access: &'a TableAccess,
+    columns: impl Iterator<Item = usize>,
+    values: &[Datum],
+) -> Result<Option<&'a TableInfo>> {
+    let table = &*access.table;
+    let (Some(read), Some(partitioning)) = (&access.partitions, &table.partitioning) else {
+        return Ok(Some(table));
+    };
+    let mut row = vec![Datum::Null; table.columns.len()];
+    columns.zip(values).for_each(|(offset, value)| row[offset] = value.clone());
+    match read.router.place(&row) {
+        Ok(place) if read.named.as_ref().is_none_or(|named| named.contains(&place)) => {
+            Ok(Some(table.physical(partitioning.at(place))))
+        }
+        Ok(_) | Err(Error::NoPartitionForValue { .. }) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+/// What one value says of a row's partition.
+pub struct Home {
+    parts_each: usize,
+    /// `None`: nothing. Of a value for which there is no partition it is one that is not there.
+    top: Option<usize>,
+    sub: Option<usize>,
+}
+
+impl Home {
+    /// Whether such rows may be in a partition.
+    pub fn may_be(&self, place: usize) -> bool {
+        self.top.is_none_or(|top| top == place / self.parts_each)
+            && self.sub.is_none_or(|sub| sub == place % self.parts_each)
+    }
+}
+
+/// Where rows are that have this value, as stored, in one column.
+pub fn home_of(read: &PartitionRead, table: &TableInfo, offset: usize, value: Datum) -> Result<Home> {
+    let router = &read.router;
+    let mut row = vec![Datum::Null; table.columns.len()];
+    row[offset] = value;
+    let place = |division: &Division| -> Result<Option<usize>> {
+        match division.key.offsets().iter().all(|other| *other == offset) {
+            true => Ok(Some(division.place(&router.eval, &row)?.unwrap_or(usize::MAX))),
+            false => Ok(None),
+        }
+    };
+    let sub = router.sub.as_ref().map(place).transpose()?.flatten();
+    Ok(Home { parts_each: router.parts_each, top: place(&router.top)?, sub })
+}
+
+struct Choice<'a> {
+    read: &'a PartitionRead,
+    table: &'a TableInfo,
+    eval: &'a EvalContext,
+}
+
+impl Choice<'_> {
+    /// The places of one level; `None`: all.
+    fn of(&self, division: &Division) -> Result<Option<BTreeSet<usize>>> {
+        match self.by_trial(division)? {
+            Some(places) => Ok(Some(places)),
+            None => self.by_keys(division),
+        }
+    }
+
+    fn conditions(&self, offset: usize) -> &[RangeExpr] {
+        let found = self.read.conditions.iter().find(|(column, _)| *column == offset);
+        found.map_or(&[], |(_, conditions)| conditions)
+    }
+
+    /// Whether among the points in time that conditions select there may be some that are none, such as the zeroth of a month.
+    fn may_select_no_dates(&self, offset: usize, conditions: &[RangeExpr]) -> Result<bool> {
+        let ty = compared_type(&self.table.columns[offset].ty);
+        let ranges = key_ranges::of_types(std::slice::from_ref(&ty), vec![conditions.to_vec()], self.eval)?;
+        let month = |key: &[u8]| match index_key::decode(&mut &*key, &KeyPart::new(&ty)) {
+            Ok(Some(Datum::Time(time))) => Some((time.year(), time.month(), time.day() > 0)),
+            _ => None,
+        };
+        let within_month = |range: &KeyRange| {
+            let first = month(&range.start);
+            first.is_some_and(|(.., is_date)| is_date) && first == month(&range.end)
+        };
+        Ok(!ranges.iter().all(within_month))
+    }
+
+    /// Where the rows would be that conditions leave.
+    fn by_trial(&self, division: &Division) -> Result<Option<BTreeSet<usize>>> {
+        let mut rows = vec![vec![Datum::Null; self.table.columns.len()]];
+        let mut offsets = division.key.offsets();
+        offsets.sort_unstable();
+        offsets.dedup();
+        for offset in offsets {
+            let ty = &self.table.columns[offset].ty;
+            let values = key_ranges::points(&compared_type(ty), self.conditions(offset), self.eval)?;
+            let Some(values) = values.filter(|values| values.len() * rows.len() <= TRIALS_MAX) else {
+                return Ok(None);
+            };
+            let with = |row: &Vec<Datum>, value: &Datum| {
+                let mut row = row.clone();
+                row[offset] = to_storage(self.eval, value, ty);
+                row
+            };
+            rows = rows.iter().flat_map(|row| values.iter().map(|value| with(row, value))).collect();
+        }
+        let mut places = BTreeSet::new();
+        for row in &rows {
+            places.extend(division.place(&self.read.router.eval, row)?);
+        }
+        Ok(Some(places))
+    }
+
+    /// The places whose keys are in the ranges that conditions select.
+    fn by_keys(&self, division: &Division) -> Result<Option<BTreeSet<usize>>> {
+        let (conditions, or_null) = match &division.key {
+            PartitionKey::Columns(columns) => {
+                (columns.iter().map(|(offset, _)| self.conditions(*offset).to_vec()).collect(), false)
+            }
+            PartitionKey::Expr(Expr::Column { index, .. }) => (vec![self.conditions(*index).to_vec()], false),
+            PartitionKey::Expr(expr) => match Growing::of(expr, self.table) {
+                Some(growing) => {
+                    let conditions = self.conditions(growing.offset);
+                    let or_null = growing.or_null && self.may_select_no_dates(growing.offset, conditions)?;
+                    (vec![growing.over(conditions, self)?], or_null)
+                }
+                None => return Ok(None),
+            },
+        };
+        if conditions.first().is_none_or(Vec::is_empty) {
+            return Ok(None);
+        }
+        let ranges = key_ranges::of_types(&division.key.types(), conditions, self.eval)?;
+        let within = |key: &[u8], range: &KeyRange| {
+            range.start[..] <= *key && (range.end.is_empty() || *key < range.end[..])
+        };
+        let mut places = BTreeSet::new();
+        match &division.places {
+            Places::Hash { .. } => return Ok(None),
+            Places::List(list) => {
+                let is_in = |key: &Vec<u8>| ranges.iter().any(|range| within(key, range));
+                places.extend(list.iter().filter(|(key, _)| is_in(key)).map(|(_, place)| *place));
+                if or_null {
+                    places.extend(list.get(&NULL_KEY[..]));
+                }
+            }
+            Places::Range(ends) => {
+                for range in ranges.iter().filter(|range| range.end.is_empty() || range.start < range.end) {
+                    let first = ends.partition_point(|end| end[..] <= range.start[..]);
+                    let begins_before = |place: usize| {
+                        place == 0 || range.end.is_empty() || ends[place - 1][..] < range.end[..]
+                    };
+                    places.extend((first..ends.len()).take_while(|place| begins_before(*place)));
+                }
+                if or_null {
+                    places.insert(0);
+                }
+            }
+        }
+        Ok(Some(places))
+    }
+}
+
+/// The key of a NULL.
+const NULL_KEY: [u8; 1] = [0];
+
+/// What the values of a column are compared as: a TIMESTAMP in the session's time zone is a DATETIME.
+pub fn compared_type(ty: &FieldType) -> FieldType {
+    match ty.tp {
+        MysqlType::Timestamp => FieldType { tp: MysqlType::DateTime, ..ty.clone() },
+        _ => ty.clone(),
+    }
+}
+
+/// A function of one point in time whose values never get smaller when it gets later.
+struct Growing<'a> {
+    expr: &'a Expr,
+    name: &'a str,
+    offset: usize,
+    /// It gives another value for each of the column's.
+    strictly: bool,
+    /// It is NULL for dates that are none.
+    or_null: bool,
+}
+
+impl<'a> Growing<'a> {
+    fn of(expr: &'a Expr, table: &TableInfo) -> Option<Growing<'a>> {
+        let (name, [argument]) = (expr.function_name()?, expr.args()) else { return None };
+        // Dates with zeros are read as they are.
+        let argument = match (argument.function_name(), argument.args()) {
+            (Some("fuzzy_date" | "fuzzy_time"), [inside]) => inside,
+            _ => argument,
+        };
+        let Expr::Column { index, .. } = argument else { return None };
+        if !matches!(name, "year" | "to_days" | "to_seconds" | "unix_timestamp") {
+            return None;
+        }
+        let by_day = table.columns[*index].ty.tp == MysqlType::Date;
+        let or_null = matches!(name, "to_days" | "to_seconds");
+        Some(Growing { expr, name, offset: *index, strictly: by_day && or_null, or_null })
+    }
+
+    /// Conditions on the column as conditions on the function; some get weaker, some go.
+    fn over(&self, conditions: &[RangeExpr], choice: &Choice<'_>) -> Result<Vec<RangeExpr>> {
+        let mut taken = Vec::with_capacity(conditions.len());
+        for condition in conditions {
+            taken.extend(self.one(condition, choice)?);
+        }
+        Ok(taken)
+    }
+
+    fn one(&self, condition: &RangeExpr, choice: &Choice<'_>) -> Result<Option<RangeExpr>> {
+        match condition {
+            RangeExpr::Cmp { op, value } => {
+                let time = value.eval_scalar(choice.eval)?;
+                let Some(value) = self.value(&time, choice)? else { return Ok(None) };
+                let exact = self.is_exact(&time, *op);
+                let op = match op {
+                    RangeOp::Lt if !exact => RangeOp::Le,
+                    RangeOp::Gt if !exact => RangeOp::Ge,
+                    op => *op,
+                };
+                Ok(Some(RangeExpr::Cmp { op, value }))
+            }
+            RangeExpr::In(list) => {
+                let mut values = Vec::with_capacity(list.len());
+                for value in list {
+                    let Some(value) = self.value(&value.eval_scalar(choice.eval)?, choice)? else {
+                        return Ok(None);
+                    };
+                    values.push(value);
+                }
+                Ok(Some(RangeExpr::In(values)))
+            }
+            RangeExpr::IsNull => Ok(Some(RangeExpr::IsNull)),
+            RangeExpr::IsNotNull | RangeExpr::Like { .. } => Ok(None),
+            RangeExpr::Or(alternatives) => {
+                let mut any = Vec::with_capacity(alternatives.len());
+                for alternative in alternatives {
+                    let all = self.over(alternative, choice)?;
+                    if all.is_empty() {
+                        return Ok(None);
+                    }
+                    any.push(all);
+                }
+                Ok(Some(RangeExpr::Or(any)))
+            }
+        }
+    }
+
+    /// The function's value for a point in time of the session's zone.
+    fn value(&self, time: &Datum, choice: &Choice<'_>) -> Result<Option<Expr>> {
+        let columns = &choice.table.columns;
+        let mut row = vec![Datum::Null; columns.len()];
+        row[self.offset] = to_storage(choice.eval, time, &columns[self.offset].ty);
+        let ty = FieldType { unsigned: self.expr.field_type().unsigned, ..FieldType::bigint() };
+        Ok(match self.expr.eval_row(&choice.read.router.eval, &row)? {
+            Datum::Null => None,
+            Datum::UInt(value) if !ty.unsigned => Some(Expr::literal(Datum::Int(value as i64), ty)),
+            Datum::Int(value) if ty.unsigned => Some(Expr::literal(Datum::UInt(value as u64), ty)),
+            value => Some(Expr::literal(value, ty)),
+        })
+    }
+
+    /// Whether what is before, or after, a point in time has smaller, or greater, values than it.
+    fn is_exact(&self, time: &Datum, op: RangeOp) -> bool {
+        let Datum::Time(time) = time else { return false };
+        let at_midnight = time.to_date() == *time;
+        match op {
+            RangeOp::Lt if self.name == "year" => at_midnight && time.month() == 1 && time.day() == 1,
+            RangeOp::Lt if self.name == "to_days" => at_midnight,
+            RangeOp::Lt => time.micros() == 0,
+            // The last second of a day counts as its end.
+            _ if self.name == "to_days" => {
+                (self.strictly && at_midnight) || (time.hour(), time.minute(), time.second()) == (23, 59, 59)
+            }
+            _ => self.strictly && at_midnight,
+        }
+    }
+}

@@ -1,0 +1,127 @@
+//! The row of one primary or unique key: a key, a get, a row; no tree.
+
+use std::sync::Arc;
+
+use arrow::record_batch::RecordBatch;
+use bytes::Bytes;
+use futures::StreamExt;
+use rutile_client::ReadView;
+use rutile_expr::types::Datum;
+
+use super::row_batch::BatchDecoder;
+use super::{key_ranges, partitions};
+use crate::operator::{ExecContext, RowStream};
+use crate::operator::{filter, lock};
+use rutile_catalog::model::{HandleKind, TableInfo};
+use rutile_catalog::table::index::{handle_of_entry, handle_of_values, unique_key};
+use rutile_catalog::table::row::{Handle, row_key};
+use rutile_error::Result;
+use rutile_planner::plan::SchemaRef;
+use rutile_planner::plan::logical::LockClause;
+use rutile_planner::plan::physical::{PointGet, PointKey};
+
+/// As a node of a larger plan.
+pub(crate) fn open(get: &PointGet, schema: &SchemaRef, ctx: &ExecContext) -> RowStream {
+    let (get, schema, ctx) = (get.clone(), Arc::clone(schema), ctx.clone());
+    futures::stream::once(async move { run(&get, &schema, &ctx, false).await })
+        .filter_map(|row| async move { row.transpose() })
+        .boxed()
+}
+
+/// The row, if there is one that passes. `alone`: the get is the whole statement, so that it may read the newest version.
+pub async fn run(
+    get: &PointGet,
+    schema: &SchemaRef,
+    ctx: &ExecContext,
+    alone: bool,
+) -> Result<Option<RecordBatch>> {
+    let Some(values) = key_values(&get.access.table, &get.key, ctx)? else { return Ok(None) };
+    let columns = key_columns(&get.access.table, &get.key);
+    let Some(table) = partitions::of_values(&get.access, columns, &values)? else { return Ok(None) };
+    let source = match get.lock.filter(|_| lock::takes_locks(ctx)) {
+        Some(clause) => Source::Locked(clause),
+        None => {
+            let newest = match alone && get.key.index.is_none() && !get.access.current {
+                true => ctx.statement.txn.newest_view(),
+                false => None,
+            };
+            Source::View(match newest {
+                Some(view) => view,
+                None => ctx.view(&get.access).await?,
+            })
+        }
+    };
+    let Some(handle) = find_handle(table, &get.key, &values, &source, ctx).await? else { return Ok(None) };
+    let key = row_key(table.id, &handle);
+    let value = source.read(&key, ctx).await?;
+    let Some(value) = value else { return Ok(None) };
+    let input = get.columns.arrow();
+    let mut decoder = BatchDecoder::of_rows(&get.access, input, &ctx.eval, 1)?;
+    let mut row = decoder.decode_one(&key, &value)?;
+    if !get.filter.is_empty() {
+        row = filter::filter(row, &get.filter, &ctx.eval)?;
+        if row.num_rows() == 0 {
+            return Ok(None);
+        }
+    }
+    match &get.project {
+        Some(exprs) => Ok(Some(filter::project(&row, exprs, &schema.arrow(), &ctx.eval)?)),
+        None => Ok(Some(row)),
+    }
+}
+
+/// Where a key's value comes from.
+enum Source {
+    View(ReadView),
+    /// The key is locked, and is as it is then.
+    Locked(LockClause),
+}
+
+impl Source {
+    async fn read(&self, key: &Bytes, ctx: &ExecContext) -> Result<Option<Bytes>> {
+        match self {
+            Source::Locked(clause) => lock::lock_value(key.clone(), *clause, ctx).await,
+            Source::View(view) => match view.try_get(key) {
+                Some(value) => Ok(value),
+                None => Ok(view.get(key).await?),
+            },
+        }
+    }
+}
+
+/// The handle, through the index if the key is one's.
+async fn find_handle(
+    table: &TableInfo,
+    key: &PointKey,
+    values: &[Datum],
+    source: &Source,
+    ctx: &ExecContext,
+) -> Result<Option<Handle>> {
+    let Some(index) = &key.index else { return handle_of_values(table, values) };
+    let Some(entry_key) = unique_key(table, index, values)? else { return Ok(None) };
+    let entry = source.read(&entry_key, ctx).await?;
+    entry.map(|value| handle_of_entry(table, index, &entry_key, &value)).transpose()
+}
+
+/// The offsets of a key's columns.
+pub(crate) fn key_columns<'t>(table: &'t TableInfo, key: &'t PointKey) -> impl Iterator<Item = usize> + 't {
+    let handle = match table.handle {
+        HandleKind::Int { offset } if key.index.is_none() => Some(offset),
+        _ => None,
+    };
+    let index = key.index.as_ref().or_else(|| table.primary()).filter(|_| handle.is_none());
+    handle.into_iter().chain(index.into_iter().flat_map(|index| &index.columns).map(|part| part.offset))
+}
+
+/// The values of a key's columns as stored; `None` when no row can have them.
+pub(crate) fn key_values(table: &TableInfo, key: &PointKey, ctx: &ExecContext) -> Result<Option<Vec<Datum>>> {
+    let mut values = Vec::with_capacity(key.values.len());
+    for (offset, value) in key_columns(table, key).zip(&key.values) {
+        let value = value.eval_scalar(&ctx.eval)?;
+        match key_ranges::point_value(value, &table.columns[offset].ty) {
+            Some(value) => values.push(value),
+            None => return Ok(None),
+        }
+    }
+    Ok(Some(values))
+}

@@ -1,0 +1,125 @@
+//! From stored rows and index entries to batches of the columns asked for.
+
+use std::sync::Arc;
+
+use arrow::datatypes::SchemaRef;
+use arrow::record_batch::RecordBatch;
+use rutile_client::KvPair;
+use rutile_expr::store_plan::scan::{ColumnFrom, IndexPart, ScanColumn, ScanDecoder, ScanSource, ScanSpec};
+use rutile_expr::{EvalContext, Reservation, Stage};
+
+use crate::operator::filter;
+use rutile_catalog::model::timestamp::to_storage;
+use rutile_catalog::model::{HandleKind, IndexColumnInfo, IndexInfo, TableInfo};
+use rutile_catalog::table::constraint::origin_default;
+use rutile_error::Result;
+use rutile_planner::plan::logical::{ROW_KEY_OFFSET, row_key_type};
+use rutile_planner::plan::physical::TableAccess;
+
+/// How the columns that `access` reads are found in the table's rows.
+pub fn rows_spec(access: &TableAccess, eval: &EvalContext) -> Result<Arc<ScanSpec>> {
+    let table = &access.table;
+    let mut columns = Vec::with_capacity(access.offsets.len());
+    for &offset in &access.offsets {
+        if offset == ROW_KEY_OFFSET {
+            columns.push(ScanColumn { field_type: row_key_type(), from: ColumnFrom::RowKey });
+            continue;
+        }
+        let column = &table.columns[offset];
+        let from = if table.handle == (HandleKind::Int { offset }) {
+            ColumnFrom::Handle
+        } else {
+            let missing = to_storage(eval, &origin_default(eval, column)?, &column.ty);
+            ColumnFrom::Stored { id: column.id.0, missing }
+        };
+        columns.push(ScanColumn { field_type: column.ty.clone(), from });
+    }
+    Ok(Arc::new(ScanSpec { source: ScanSource::Rows, columns }))
+}
+
+/// How the columns that `access` reads are found in the entries of an index that covers them.
+pub fn entries_spec(access: &TableAccess, index: &IndexInfo) -> Arc<ScanSpec> {
+    let table = &access.table;
+    let column = |offset: &usize| {
+        let own = index.columns.iter().position(|c| c.offset == *offset && c.prefix.is_none());
+        let field_type = table.columns[*offset].ty.clone();
+        ScanColumn { field_type, from: own.map_or(ColumnFrom::Handle, ColumnFrom::Part) }
+    };
+    let columns = access.offsets.iter().map(column).collect();
+    Arc::new(ScanSpec { source: entries_of(table, index), columns })
+}
+
+/// How the keys of the rows that an index's entries point to are found in the entries.
+pub fn row_keys_spec(access: &TableAccess, index: &IndexInfo) -> Arc<ScanSpec> {
+    let key = ScanColumn { field_type: row_key_type(), from: ColumnFrom::RowKey };
+    Arc::new(ScanSpec { source: entries_of(&access.table, index), columns: vec![key] })
+}
+
+fn entries_of(table: &TableInfo, index: &IndexInfo) -> ScanSource {
+    let part = |part: &IndexColumnInfo| IndexPart {
+        column_id: part.column.0,
+        field_type: table.columns[part.offset].key_type().clone(),
+        prefix_len: part.prefix,
+        descending: part.desc,
+    };
+    ScanSource::Entries(index.columns.iter().map(part).collect())
+}
+
+/// Decodes pairs to batches of a schema.
+pub struct BatchDecoder {
+    decoder: ScanDecoder,
+    schema: SchemaRef,
+    /// The last pairs and their batch, which whoever asked for it works with until the next.
+    held: Reservation,
+    /// Who wants to know how many rows there were.
+    stage: Arc<Stage>,
+}
+
+impl BatchDecoder {
+    /// Of a table's rows; for about `capacity` of them at a time.
+    pub fn of_rows(
+        access: &TableAccess,
+        schema: SchemaRef,
+        eval: &Arc<EvalContext>,
+        capacity: usize,
+    ) -> Result<Self> {
+        let decoder = ScanDecoder::new(rows_spec(access, eval)?, Arc::clone(eval), capacity);
+        Ok(BatchDecoder { decoder, schema, held: eval.memory.reserve(), stage: Arc::clone(&eval.stage) })
+    }
+
+    /// Of an index's entries.
+    pub fn of_entries(
+        access: &TableAccess,
+        index: &IndexInfo,
+        schema: SchemaRef,
+        eval: &Arc<EvalContext>,
+    ) -> Self {
+        let decoder = ScanDecoder::new(entries_spec(access, index), Arc::clone(eval), 64);
+        BatchDecoder { decoder, schema, held: eval.memory.reserve(), stage: Arc::clone(&eval.stage) }
+    }
+
+    /// Whether the pairs' values are not needed.
+    pub fn keys_only(&self) -> bool {
+        !self.decoder.needs_value()
+    }
+
+    /// The batch of these pairs.
+    pub fn decode(&mut self, pairs: &[KvPair]) -> Result<RecordBatch> {
+        let bytes: usize = pairs.iter().map(|pair| pair.key.len() + pair.value.len()).sum();
+        self.held.resize(2 * bytes)?;
+        self.stage.examine(pairs.len() as u64);
+        for pair in pairs {
+            self.decoder.push(&pair.key, &pair.value)?;
+        }
+        let arrays = self.decoder.finish();
+        filter::batch(&self.schema, arrays, pairs.len())
+    }
+
+    /// The batch of one pair.
+    pub fn decode_one(&mut self, key: &[u8], value: &[u8]) -> Result<RecordBatch> {
+        self.stage.examine(1);
+        self.decoder.push(key, value)?;
+        let arrays = self.decoder.finish();
+        filter::batch(&self.schema, arrays, 1)
+    }
+}

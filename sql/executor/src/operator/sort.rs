@@ -1,0 +1,121 @@
+//! ORDER BY, with a LIMIT as a heap of the best rows. Few rows are sorted as one batch: an operator costs more than that.
+
+use std::sync::Arc;
+
+use arrow::array::UInt32Array;
+use arrow::compute::{SortColumn, SortOptions, concat_batches, lexsort_to_indices, take_record_batch};
+use arrow::record_batch::RecordBatch;
+use datafusion_physical_expr_common::sort_expr::{LexOrdering, PhysicalSortExpr};
+use datafusion_physical_plan::sorts::sort::SortExec;
+use futures::{StreamExt, TryStreamExt};
+use rutile_expr::physical::PhysicalExpression;
+use rutile_expr::registry;
+
+use super::small_input;
+use super::small_input::Read;
+use super::{ExecContext, RowStream};
+use super::{datafusion, limit};
+use crate::operator;
+use rutile_error::Result;
+use rutile_planner::plan::logical::{LimitClause, SortKey};
+use rutile_planner::plan::physical::PhysicalPlan;
+
+/// Above so many rows a LIMIT does not spare the sort of all.
+const HEAP_ROWS_MAX: usize = 16_384;
+
+pub(crate) fn open(
+    input: &PhysicalPlan,
+    keys: &[SortKey],
+    clause: Option<&LimitClause>,
+    ctx: &ExecContext,
+) -> Result<RowStream> {
+    let stream = operator::open(input, ctx)?;
+    let bounds = clause.map(|clause| limit::bounds(clause, &ctx.eval)).transpose()?;
+    if bounds.is_some_and(|bounds| bounds.count == 0) {
+        return Ok(Box::pin(futures::stream::empty()));
+    }
+    let (ctx, keys, schema) = (ctx.clone(), keys.to_vec(), input.schema.arrow());
+    let fetch = bounds.map(|bounds| bounds.fetch()).filter(|fetch| *fetch != usize::MAX);
+    let sorted = async move {
+        match small_input::read(stream).await? {
+            Read::All(batches) => {
+                let batch = concat_batches(&schema, &batches)?;
+                let sorted = sort_batch(&batch, &keys, fetch, &ctx)?;
+                Ok(futures::stream::once(async move { Ok(sorted) }).boxed())
+            }
+            Read::Many(rows) => {
+                let memory = &ctx.statement.memory;
+                let (pieces, task) =
+                    (in_pieces(rows, memory.quota_bytes() / 16), datafusion::sort_context(memory));
+                if bounds.is_some() {
+                    // A heap of the best rows cannot be written to disk.
+                    let fetch = fetch.filter(|fetch| *fetch <= HEAP_ROWS_MAX);
+                    return datafusion::first_rows(pieces, schema, ordering(&keys, &ctx), fetch, &task);
+                }
+                let Some(ordering) = LexOrdering::new(ordering(&keys, &ctx)) else { return Ok(pieces) };
+                datafusion::run(Arc::new(SortExec::new(ordering, datafusion::input(pieces, schema))), task)
+            }
+        }
+    };
+    let sorted = futures::stream::once(sorted).try_flatten().boxed();
+    Ok(match bounds {
+        Some(bounds) => limit::limited(sorted, bounds),
+        None => sorted,
+    })
+}
+
+/// The same rows in batches of so many bytes at most, as far as rows are shorter: a sort must have room for several.
+fn in_pieces(rows: RowStream, bytes_max: usize) -> RowStream {
+    let cut = move |batch: RecordBatch| {
+        let pieces =
+            batch.get_array_memory_size().div_ceil(bytes_max.max(1)).clamp(1, batch.num_rows().max(1));
+        let batch_rows = batch.num_rows();
+        let step = batch_rows.div_ceil(pieces).max(1);
+        let piece = move |from: usize| {
+            if pieces == 1 {
+                return Ok(batch.clone());
+            }
+            // A slice would keep, and count as, the whole.
+            let to = batch_rows.min(from + step);
+            Ok(take_record_batch(&batch, &UInt32Array::from_iter_values(from as u32..to as u32))?)
+        };
+        futures::stream::iter((0..batch_rows).step_by(step).map(piece))
+    };
+    rows.map_ok(cut).try_flatten().boxed()
+}
+
+/// The first `fetch` rows in order.
+fn sort_batch(
+    batch: &RecordBatch,
+    keys: &[SortKey],
+    fetch: Option<usize>,
+    ctx: &ExecContext,
+) -> Result<RecordBatch> {
+    if batch.num_rows() < 2 || keys.is_empty() {
+        return Ok(batch.slice(0, batch.num_rows().min(fetch.unwrap_or(usize::MAX))));
+    }
+    let mut columns = Vec::with_capacity(keys.len());
+    for key in keys {
+        let values = registry::sort_key(key.expr.clone()).eval(&ctx.eval, batch)?;
+        columns.push(SortColumn { values, options: Some(options(key)) });
+    }
+    if fetch.is_some() {
+        // Pages of a result neither repeat nor lose rows with equal keys.
+        let numbers = UInt32Array::from_iter_values(0..batch.num_rows() as u32);
+        columns.push(SortColumn { values: Arc::new(numbers), options: None });
+    }
+    Ok(take_record_batch(batch, &lexsort_to_indices(&columns, fetch)?)?)
+}
+
+/// MySQL puts NULL below every value.
+fn options(key: &SortKey) -> SortOptions {
+    SortOptions { descending: key.desc, nulls_first: !key.desc }
+}
+
+fn ordering(keys: &[SortKey], ctx: &ExecContext) -> Vec<PhysicalSortExpr> {
+    let order = |key: &SortKey| PhysicalSortExpr {
+        expr: PhysicalExpression::key(key.expr.clone(), &ctx.eval),
+        options: options(key),
+    };
+    keys.iter().map(order).collect()
+}

@@ -1,0 +1,296 @@
+//! Accounts, roles and what they were granted: the tables of `mysql` that tools read, and those of information_schema about privileges.
+
+use std::sync::Arc;
+
+use rutile_expr::types::Datum;
+
+use super::{CATALOG, Row, os, ou, s, time_of, u, yes_no};
+use rutile_catalog::privilege::{Account, AccountName, Grants, PastPassword, Privileges, TableGrant, Tls};
+use rutile_planner::context::StatementContext;
+
+fn y_n(yes: bool) -> Datum {
+    s(if yes { "Y" } else { "N" })
+}
+
+/// The accounts that somebody may look at: their own, or all.
+fn visible(ctx: &StatementContext) -> impl Iterator<Item = &Arc<Account>> {
+    let access = ctx.environment.access();
+    let all = access.on_database("mysql").has(Privileges::SELECT);
+    ctx.schema.accounts().iter().filter(move |account| all || account.name == access.account)
+}
+
+/// A row of one of the tables of `mysql`.
+pub fn mysql(table: &str, ctx: &StatementContext) -> Vec<Row> {
+    let accounts = || ctx.schema.accounts().iter();
+    match table {
+        "user" => accounts().map(|account| user(account, ctx)).collect(),
+        "db" => accounts().flat_map(|account| databases(account)).collect(),
+        "tables_priv" => accounts().flat_map(|account| tables(account, ctx)).collect(),
+        "columns_priv" => accounts().flat_map(|account| columns(account, ctx)).collect(),
+        "global_grants" => accounts().flat_map(|account| dynamic(account)).collect(),
+        "password_history" => accounts().flat_map(|account| past_passwords(account, ctx)).collect(),
+        "role_edges" => accounts().flat_map(|account| role_edges(account)).collect(),
+        "default_roles" => accounts().flat_map(|account| default_roles(account)).collect(),
+        _ => Vec::new(),
+    }
+}
+
+/// A row of `mysql.user`.
+fn user(account: &Account, ctx: &StatementContext) -> Row {
+    let (name, terms, global) = (&account.name, &account.terms, account.grants.global);
+    let roles = Privileges::CREATE_ROLE.or(Privileges::DROP_ROLE);
+    let mut row = vec![s(&name.host), s(&name.user)];
+    let columns = Privileges::columns().filter(|(privilege, _)| !roles.has(*privilege));
+    row.extend(columns.map(|(privilege, _)| y_n(global.has(privilege))));
+    row.push(s(if terms.tls == Tls::Ssl { "ANY" } else { "" }));
+    row.extend([s(""), s(""), s("")]);
+    row.extend([u(terms.queries_per_hour), u(terms.updates_per_hour)]);
+    row.extend([u(terms.connections_per_hour), u(terms.connections_max)]);
+    row.push(s(account.plugin.name()));
+    row.push(s(String::from_utf8_lossy(&account.auth)));
+    row.push(y_n(terms.expired));
+    row.push(if terms.changed_ms > 0 { time_of(terms.changed_ms, ctx) } else { Datum::Null });
+    row.push(ou(terms.lifetime_days));
+    row.push(y_n(account.locked));
+    row.extend([y_n(global.has(Privileges::CREATE_ROLE)), y_n(global.has(Privileges::DROP_ROLE))]);
+    row.extend([ou(terms.history), ou(terms.reuse_days)]);
+    row.push(terms.require_current.map_or(Datum::Null, y_n));
+    row.push(os(terms.user_attributes(&account.old_auth)));
+    row
+}
+
+/// Its rows of `mysql.db`.
+fn databases(account: &Account) -> Vec<Row> {
+    let of_database = Privileges::OF_DATABASE.or(Privileges::GRANT);
+    // The table has them in the order in which they came to MySQL.
+    let mut order: Vec<Privileges> =
+        Privileges::columns().map(|(privilege, _)| privilege).filter(|p| of_database.has(*p)).collect();
+    let execute = order.iter().position(|privilege| *privilege == Privileges::EXECUTE);
+    let event = order.iter().position(|privilege| *privilege == Privileges::EVENT);
+    if let (Some(execute), Some(event)) = (execute, event) {
+        order[execute..event].rotate_left(1);
+    }
+    let row = |(pattern, privileges): (&String, &Privileges)| {
+        let mut row = vec![s(&account.name.host), s(pattern), s(&account.name.user)];
+        row.extend(order.iter().map(|privilege| y_n(privileges.has(*privilege))));
+        row
+    };
+    account.grants.databases.iter().map(row).collect()
+}
+
+/// `Select,Insert,Create View`
+fn set(privileges: Privileges) -> Datum {
+    let word = |name: &str| {
+        let mut letters = name.to_lowercase().into_bytes();
+        letters[0].make_ascii_uppercase();
+        match String::from_utf8_lossy(&letters).into_owned() {
+            word if word == "Create view" => "Create View".to_owned(),
+            word => word,
+        }
+    };
+    s(privileges.names().map(word).collect::<Vec<_>>().join(","))
+}
+
+/// Its rows of `mysql.tables_priv`.
+fn tables(account: &Account, ctx: &StatementContext) -> Vec<Row> {
+    let name = &account.name;
+    let row = |grant: &TableGrant| {
+        vec![
+            s(&name.host),
+            s(&grant.database),
+            s(&name.user),
+            s(&grant.table),
+            s(&grant.grantor),
+            time_of(grant.at_ms, ctx),
+            set(grant.privileges),
+            set(grant.on_columns()),
+        ]
+    };
+    account.grants.tables.iter().map(row).collect()
+}
+
+/// Its rows of `mysql.columns_priv`.
+fn columns(account: &Account, ctx: &StatementContext) -> Vec<Row> {
+    let name = &account.name;
+    let mut rows = Vec::new();
+    for grant in &account.grants.tables {
+        for (column, privileges) in &grant.columns {
+            let (database, table) = (s(&grant.database), s(&grant.table));
+            let at = time_of(grant.at_ms, ctx);
+            rows.push(vec![s(&name.host), database, s(&name.user), table, s(column), at, set(*privileges)]);
+        }
+    }
+    rows
+}
+
+/// Its rows of `mysql.global_grants`.
+fn dynamic(account: &Account) -> Vec<Row> {
+    let name = &account.name;
+    let grants = account.grants.dynamic.iter();
+    grants.map(|(own, option)| vec![s(&name.user), s(&name.host), s(own), y_n(*option)]).collect()
+}
+
+/// Its rows of `mysql.password_history`.
+fn past_passwords(account: &Account, ctx: &StatementContext) -> Vec<Row> {
+    let name = &account.name;
+    let row = |past: &PastPassword| {
+        let hash = s(String::from_utf8_lossy(&past.auth));
+        vec![s(&name.host), s(&name.user), time_of(past.at_ms, ctx), hash]
+    };
+    account.terms.past.iter().map(row).collect()
+}
+
+/// Its rows of `mysql.role_edges`.
+fn role_edges(account: &Account) -> Vec<Row> {
+    let name = &account.name;
+    let row = |(role, admin): (&AccountName, &bool)| {
+        vec![s(&role.host), s(&role.user), s(&name.host), s(&name.user), y_n(*admin)]
+    };
+    account.roles.iter().map(row).collect()
+}
+
+/// Its rows of `mysql.default_roles`.
+fn default_roles(account: &Account) -> Vec<Row> {
+    let name = &account.name;
+    let row = |role: &AccountName| vec![s(&name.host), s(&name.user), s(&role.host), s(&role.user)];
+    account.default_roles.iter().map(row).collect()
+}
+
+/// Rows of one of the tables about privileges: whose, then `of`, the privilege, and whether it may be granted on.
+fn rows_of(name: &AccountName, privileges: Privileges, of: &[&str]) -> Vec<Row> {
+    let option = privileges.has(Privileges::GRANT);
+    let names = privileges.without(Privileges::GRANT).names();
+    let names: Vec<&str> = if of.is_empty() && privileges.without(Privileges::GRANT).is_none() {
+        vec!["USAGE"]
+    } else {
+        names.collect()
+    };
+    let row = |privilege: &str| {
+        let mut row = vec![s(name.to_string()), s(CATALOG)];
+        row.extend(of.iter().map(|part| s(*part)));
+        row.extend([s(privilege), yes_no(option)]);
+        row
+    };
+    names.into_iter().map(row).collect()
+}
+
+pub fn user_privileges(ctx: &StatementContext) -> Vec<Row> {
+    let mut rows = Vec::new();
+    for account in visible(ctx) {
+        rows.extend(rows_of(&account.name, account.grants.global, &[]));
+        for (privilege, option) in &account.grants.dynamic {
+            rows.push(vec![s(account.name.to_string()), s(CATALOG), s(privilege), yes_no(*option)]);
+        }
+    }
+    rows
+}
+
+pub fn schema_privileges(ctx: &StatementContext) -> Vec<Row> {
+    let of = |account: &Account| {
+        let grants = account.grants.databases.iter();
+        grants.flat_map(|(pattern, own)| rows_of(&account.name, *own, &[pattern])).collect::<Vec<_>>()
+    };
+    visible(ctx).flat_map(|account| of(account)).collect()
+}
+
+pub fn table_privileges(ctx: &StatementContext) -> Vec<Row> {
+    let of = |account: &Account| {
+        let row =
+            |grant: &TableGrant| rows_of(&account.name, grant.privileges, &[&grant.database, &grant.table]);
+        account.grants.tables.iter().flat_map(row).collect::<Vec<_>>()
+    };
+    visible(ctx).flat_map(|account| of(account)).collect()
+}
+
+pub fn column_privileges(ctx: &StatementContext) -> Vec<Row> {
+    let mut rows = Vec::new();
+    for account in visible(ctx) {
+        for grant in &account.grants.tables {
+            let option = grant.privileges.and(Privileges::GRANT);
+            for (column, own) in &grant.columns {
+                let of = [grant.database.as_str(), grant.table.as_str(), column.as_str()];
+                rows.extend(rows_of(&account.name, own.or(option), &of));
+            }
+        }
+    }
+    rows
+}
+
+pub fn user_attributes(ctx: &StatementContext) -> Vec<Row> {
+    let row = |account: &Arc<Account>| {
+        vec![s(&account.name.user), s(&account.name.host), os(account.terms.attribute_text())]
+    };
+    visible(ctx).map(row).collect()
+}
+
+/// ENABLED_ROLES: those that are active.
+pub fn enabled_roles(ctx: &StatementContext) -> Vec<Row> {
+    let access = ctx.environment.access();
+    let own = ctx.schema.accounts().get(&access.account);
+    let mandatory = ctx.environment.mandatory_roles();
+    let row = |role: &AccountName| {
+        let is_default = own.is_some_and(|own| own.default_roles.contains(role));
+        vec![s(&role.user), s(&role.host), yes_no(is_default), yes_no(mandatory.contains(role))]
+    };
+    access.roles.iter().map(row).collect()
+}
+
+/// APPLICABLE_ROLES: those that can be active, and those that they bring; or only those that may be granted on.
+pub fn applicable_roles(only_grantable: bool, ctx: &StatementContext) -> Vec<Row> {
+    let access = ctx.environment.access();
+    let accounts = ctx.schema.accounts();
+    let mandatory = ctx.environment.mandatory_roles();
+    let own = &access.account;
+    let mut rows = Vec::new();
+    let mut add = |grantee: &Account, role: &AccountName, admin: bool, is_mandatory: bool| {
+        if admin || !only_grantable {
+            rows.push(vec![
+                s(&own.user),
+                s(&own.host),
+                s(&grantee.name.user),
+                s(&grantee.name.host),
+                s(&role.user),
+                s(&role.host),
+                yes_no(admin),
+                yes_no(grantee.default_roles.contains(role)),
+                yes_no(is_mandatory),
+            ]);
+        }
+    };
+    for grantee in accounts.with_roles([own]) {
+        if grantee.name == *own {
+            let unnamed = mandatory.iter().filter(|role| !grantee.roles.contains_key(role));
+            unnamed.for_each(|role| add(grantee, role, false, true));
+        }
+        for (role, admin) in &grantee.roles {
+            add(grantee, role, *admin, grantee.name == *own && mandatory.contains(role));
+        }
+    }
+    rows
+}
+
+/// ROLE_TABLE_GRANTS and ROLE_COLUMN_GRANTS: what active roles were granted on tables.
+pub fn role_grants(of_columns: bool, ctx: &StatementContext) -> Vec<Row> {
+    let access = ctx.environment.access();
+    let mut rows = Vec::new();
+    for role in ctx.schema.accounts().with_roles(&access.roles) {
+        let Grants { tables, .. } = &role.grants;
+        for grant in tables {
+            let (grantor, grantor_host) = grant.grantor.rsplit_once('@').unwrap_or_default();
+            let option = grant.privileges.has(Privileges::GRANT);
+            let mut add = |column: Option<&String>, own: Privileges| {
+                let mut row = vec![s(grantor), s(grantor_host), s(&role.name.user), s(&role.name.host)];
+                row.extend([s(CATALOG), s(&grant.database), s(&grant.table)]);
+                row.extend(column.map(s));
+                row.extend([set(own.without(Privileges::GRANT)), yes_no(option)]);
+                rows.push(row);
+            };
+            if of_columns {
+                grant.columns.iter().for_each(|(column, own)| add(Some(column), *own));
+            } else if !grant.privileges.is_none() {
+                add(None, grant.privileges);
+            }
+        }
+    }
+    rows
+}

@@ -1,0 +1,32 @@
+//! SCHEMATA.
+
+use rutile_expr::types::Datum;
+
+use super::{CATALOG, Row, s};
+use rutile_planner::context::StatementContext;
+
+pub fn schemata(ctx: &StatementContext) -> Vec<Row> {
+    let access = ctx.environment.access();
+    ctx.schema
+        .databases()
+        .filter(|entry| access.sees_database(&entry.info.name))
+        .map(|entry| {
+            let collation = entry.info.collation;
+            vec![
+                s(CATALOG),
+                s(&entry.info.name),
+                s(collation.charset().name()),
+                s(collation.name()),
+                Datum::Null,
+                s("NO"),
+            ]
+        })
+        .collect()
+}
+
+/// `SCHEMATA_EXTENSIONS`: databases have no options.
+pub fn extensions(ctx: &StatementContext) -> Vec<Row> {
+    let access = ctx.environment.access();
+    let seen = ctx.schema.databases().filter(|entry| access.sees_database(&entry.info.name));
+    seen.map(|entry| vec![s(CATALOG), s(&entry.info.name), s("")]).collect()
+}

@@ -1,0 +1,101 @@
+//! `PARTITIONS` of information_schema: a row for each partition, or subpartition where there are any, and one for each other table.
+
+use rutile_expr::types::Datum;
+
+use super::{Asked, CATALOG, Row, ou, s, time_of, u};
+use rutile_catalog::display::describe::quote_name;
+use rutile_catalog::display::show_partitions::{description, is_by_columns};
+use rutile_catalog::model::partition::{PartitionBy, PartitionFunction, PartitionMethod, PartitionValues};
+use rutile_catalog::model::{DatabaseInfo, PartitionInfo, Partitioning, TableInfo};
+use rutile_catalog::table::estimate;
+use rutile_error::Result;
+
+pub async fn partitions(asked: &Asked<'_>) -> Result<Vec<Row>> {
+    let mut rows = Vec::new();
+    for (database, table) in asked.tables() {
+        let Some(partitioning) = &table.partitioning else {
+            rows.push(row(database, table, vec![Datum::Null; 10], None, ["", ""], asked).await?);
+            continue;
+        };
+        for (place, partition) in partitioning.partitions.iter().enumerate() {
+            if partition.subpartitions.is_empty() {
+                let facts = facts(partitioning, place, None);
+                let comment = comment_of(partition).unwrap_or_default();
+                rows.push(row(database, table, facts, Some(partition), [comment, "default"], asked).await?);
+            }
+            for (number, sub) in partition.subpartitions.iter().enumerate() {
+                let facts = facts(partitioning, place, Some((number, sub)));
+                let comment = comment_of(sub).or_else(|| comment_of(partition)).unwrap_or_default();
+                rows.push(row(database, table, facts, Some(sub), [comment, "default"], asked).await?);
+            }
+        }
+    }
+    Ok(rows)
+}
+
+fn comment_of(partition: &PartitionInfo) -> Option<&str> {
+    partition.options.iter().find(|(name, _)| name == "COMMENT").map(|(_, comment)| comment.as_str())
+}
+
+/// The columns from PARTITION_NAME to PARTITION_DESCRIPTION.
+fn facts(partitioning: &Partitioning, place: usize, sub: Option<(usize, &PartitionInfo)>) -> Vec<Datum> {
+    let partition = &partitioning.partitions[place];
+    let or_null = |value: Option<Datum>| value.unwrap_or(Datum::Null);
+    let expression = |function: &PartitionFunction| match &function.by {
+        PartitionBy::Expr(text) => s(text),
+        PartitionBy::Columns(names) if names.is_empty() => Datum::Null,
+        PartitionBy::Columns(names) => {
+            s(names.iter().map(|name| quote_name(name)).collect::<Vec<_>>().join(","))
+        }
+    };
+    vec![
+        s(&partition.name),
+        or_null(sub.map(|(_, sub)| s(&sub.name))),
+        u(place as u64 + 1),
+        ou(sub.map(|(number, _)| number as u64 + 1)),
+        s("0"),
+        s(method(&partitioning.function)),
+        or_null(partitioning.sub.as_ref().map(|sub| s(method(sub)))),
+        expression(&partitioning.function),
+        or_null(partitioning.sub.as_ref().map(expression)),
+        match &partition.values {
+            PartitionValues::None => Datum::Null,
+            values => s(description(values)),
+        },
+    ]
+}
+
+fn method(function: &PartitionFunction) -> &'static str {
+    match function.method {
+        PartitionMethod::Range if is_by_columns(function) => "RANGE COLUMNS",
+        PartitionMethod::Range => "RANGE",
+        PartitionMethod::List if is_by_columns(function) => "LIST COLUMNS",
+        PartitionMethod::List => "LIST",
+        PartitionMethod::Hash { linear: false } => "HASH",
+        PartitionMethod::Hash { linear: true } => "LINEAR HASH",
+        PartitionMethod::Key { linear: false, .. } => "KEY",
+        PartitionMethod::Key { linear: true, .. } => "LINEAR KEY",
+    }
+}
+
+async fn row(
+    database: &DatabaseInfo,
+    table: &TableInfo,
+    facts: Vec<Datum>,
+    partition: Option<&PartitionInfo>,
+    [comment, group]: [&str; 2],
+    asked: &Asked<'_>,
+) -> Result<Row> {
+    let ctx = asked.ctx;
+    let stored = partition.map_or(table, |partition| table.physical(partition));
+    let rows = match asked.reads("TABLE_ROWS") && table.view.is_none() {
+        true => estimate::rows(&ctx.client, stored).await?,
+        false => 0,
+    };
+    let mut row = vec![s(CATALOG), s(&database.name), s(&table.name)];
+    row.extend(facts);
+    row.extend([u(rows), u(0), u(16_384), u(0), u(0), u(0)]);
+    row.extend([time_of(table.create_time_ms, ctx), Datum::Null, Datum::Null, Datum::Null]);
+    row.extend([s(comment), s(group), Datum::Null]);
+    Ok(row)
+}

@@ -1,0 +1,39 @@
+//! What runs and how it is set: PROCESSLIST, variables, status.
+
+use rutile_expr::types::Datum;
+
+use super::{Row, os, s, u};
+use rutile_planner::context::{StatementContext, VariableScope};
+
+pub fn process_list(ctx: &StatementContext) -> Vec<Row> {
+    let row = |process: rutile_planner::context::Process| {
+        vec![
+            u(process.id),
+            s(process.user),
+            s(process.host),
+            os(process.database),
+            s(process.command),
+            Datum::Int(process.seconds as i64),
+            s(process.state),
+            os(process.info),
+        ]
+    };
+    ctx.environment.processes().into_iter().map(row).collect()
+}
+
+/// The plan of the last statement that was traced.
+pub fn optimizer_trace(ctx: &StatementContext) -> Vec<Row> {
+    let row = |(query, trace)| vec![s(query), s(trace), Datum::Int(0), Datum::Int(0)];
+    ctx.environment.optimizer_trace().into_iter().map(row).collect()
+}
+
+/// The tables of performance_schema with names and values.
+pub fn variables(ctx: &StatementContext, table: &str) -> Vec<Row> {
+    let pairs = match table {
+        "global_variables" => ctx.environment.variables(VariableScope::Global),
+        "session_variables" => ctx.environment.variables(VariableScope::Session),
+        "global_status" => ctx.environment.status(VariableScope::Global),
+        _ => ctx.environment.status(VariableScope::Session),
+    };
+    pairs.into_iter().map(|(name, value)| vec![s(name), s(value)]).collect()
+}

@@ -1,0 +1,90 @@
+//! What statements have done: sums and times by digest, the slow ones.
+
+use rutile_expr::types::{Datum, Duration};
+
+use super::{Row, moment, os, s, u};
+use rutile_monitor::slow_log::Entry;
+use rutile_monitor::statements::{BUCKET_ENDS, Summary, Totals, unix_micros};
+use rutile_planner::context::StatementContext;
+
+fn names(summary: &Summary) -> [Datum; 2] {
+    let digest = summary.digest.as_ref().map(|(hash, _)| hex::encode(hash));
+    [os(summary.database.as_deref()), os(digest)]
+}
+
+/// `events_statements_summary_by_digest`
+pub fn by_digest(ctx: &StatementContext) -> Vec<Row> {
+    let row = |(summary, totals): (std::sync::Arc<Summary>, Totals)| {
+        let mut row = Row::from(names(&summary));
+        row.push(os(summary.digest.as_ref().map(|(_, text)| text.as_str())));
+        let none = u(0);
+        let sums = [
+            totals.count,
+            totals.time,
+            totals.time_min,
+            totals.time / totals.count,
+            totals.time_max,
+            0,
+            totals.errors,
+            totals.warnings,
+            totals.rows_affected,
+            totals.rows_sent,
+            totals.rows_examined,
+        ];
+        row.extend(sums.map(u));
+        // Temporary tables, joins without a key, ranges: nothing here is of their kind.
+        row.extend(std::iter::repeat_n(none.clone(), 6));
+        row.push(u(totals.scans));
+        row.extend(std::iter::repeat_n(none.clone(), 4));
+        row.push(u(totals.scans));
+        // Processor time, memory, other engines.
+        row.extend(std::iter::repeat_n(none, 5));
+        row.extend([totals.first_seen, totals.last_seen].map(|seen| moment(unix_micros(seen), ctx)));
+        row.extend([0.95, 0.99, 0.999].map(|part| u(totals.quantile(part))));
+        let sample = totals.sample.as_ref();
+        row.push(os(sample.map(|sample| String::from_utf8_lossy(&sample.text).into_owned())));
+        row.push(sample.map_or(Datum::Null, |sample| moment(unix_micros(sample.seen), ctx)));
+        row.push(u(sample.map_or(0, |sample| sample.time)));
+        row
+    };
+    ctx.environment.statements().list().into_iter().map(row).collect()
+}
+
+/// `events_statements_histogram_by_digest`
+pub fn histograms(ctx: &StatementContext) -> Vec<Row> {
+    let mut rows = Vec::new();
+    for (summary, totals) in ctx.environment.statements().list() {
+        let (mut low, mut seen) = (0, 0);
+        for (number, (count, end)) in totals.buckets().zip(BUCKET_ENDS.iter()).enumerate() {
+            seen += count;
+            let mut row = Row::from(names(&summary));
+            row.extend([number as u64, low, *end, count, seen].map(u));
+            row.push(Datum::Double(seen as f64 / totals.count as f64));
+            rows.push(row);
+            low = *end;
+        }
+    }
+    rows
+}
+
+/// `mysql.slow_log`
+pub fn slow_log(ctx: &StatementContext) -> Vec<Row> {
+    let row = |entry: Entry| {
+        let seconds = Duration(entry.execution.elapsed.as_micros() as i64);
+        vec![
+            moment(entry.began, ctx),
+            s(entry.user_host),
+            Datum::Duration(seconds),
+            Datum::Duration(Duration(0)),
+            u(entry.execution.rows_sent),
+            u(entry.execution.rows_examined),
+            s(entry.database.unwrap_or_default()),
+            u(0),
+            u(0),
+            u(1),
+            Datum::Bytes(entry.text.into_bytes()),
+            u(entry.connection),
+        ]
+    };
+    ctx.environment.slow_log().table().into_iter().map(row).collect()
+}

@@ -1,0 +1,321 @@
+//! What a write does by way of foreign keys: parents are looked for, children are refused, changed or deleted.
+
+use std::collections::HashMap;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use futures::{StreamExt, TryStreamExt};
+use rutile_client::{KeyRange, KvPair, LockOptions, LockWait, ReadView, ScanOptions, TxnMode};
+use rutile_expr::types::Datum;
+
+use super::TableWriter;
+use rutile_catalog::model::{HandleKind, ReferenceAction, TableInfo};
+use rutile_catalog::table::constraint::{RowAt, generate};
+use rutile_catalog::table::foreign_key::{
+    ChildKey, Gone, Parent, ParentKey, database_of, has_children, no_parent,
+};
+use rutile_catalog::table::row::Row;
+use rutile_catalog::table::{Handle, index, row};
+use rutile_error::{Error, Result};
+use rutile_planner::context::StatementContext;
+
+/// Tables that a change may go through.
+const DEPTH_MAX: usize = 15;
+/// Parents whose children are looked for at once.
+const LOOKUPS_TOGETHER: usize = 16;
+
+/// The foreign keys of a table that is written.
+#[derive(Default)]
+pub(crate) struct References<'a> {
+    parents: Vec<ParentKey<'a>>,
+    children: Vec<ChildKey<'a>>,
+    /// Whether parents are there that this transaction has not written.
+    found: HashMap<Bytes, bool>,
+    gone: Vec<Gone>,
+    /// How many changes of other tables have led to these.
+    depth: usize,
+}
+
+/// A row that changes.
+pub struct RowChange {
+    pub old: Row,
+    pub old_handle: Handle,
+    pub new: Row,
+    pub new_handle: Handle,
+}
+
+impl<'a> References<'a> {
+    pub(crate) fn of(table: &'a TableInfo, ctx: &'a StatementContext) -> Result<References<'a>> {
+        if !ctx.settings.foreign_key_checks {
+            return Ok(References::default());
+        }
+        let parents = table.foreign_keys.iter().map(|key| ParentKey::new(table, key, &ctx.schema));
+        let children = ctx.schema.referrers(table.id).iter().map(|referrer| ChildKey::new(table, referrer));
+        Ok(References {
+            parents: parents.collect(),
+            children: children.collect::<Result<_>>()?,
+            ..References::default()
+        })
+    }
+
+    /// A row was changed or deleted.
+    pub(crate) fn note(&mut self, old: &[Datum], new: Option<&[Datum]>) {
+        if self.children.is_empty() {
+            return;
+        }
+        let gone = Gone { old: old.to_vec(), new: new.map(<[Datum]>::to_vec), deleted: new.is_none() };
+        if self.children.iter().any(|child| child.action(&gone).is_some()) {
+            self.gone.push(gone);
+        }
+    }
+}
+
+impl TableWriter<'_> {
+    /// Locks the parents of rows that are to be written, and learns which are there.
+    pub async fn find_parents<'r>(&mut self, rows: impl IntoIterator<Item = &'r Row>) -> Result<()> {
+        let References { parents, found, .. } = &mut self.references;
+        if parents.is_empty() {
+            return Ok(());
+        }
+        let mut keys = Vec::new();
+        for row in rows {
+            for parent in &*parents {
+                if let Parent::Key(key) = parent.of(self.eval, row)?
+                    && !found.contains_key(&key)
+                    && self.txn.own_write(&key).is_none()
+                {
+                    keys.push(key);
+                }
+            }
+        }
+        keys.sort_unstable();
+        keys.dedup();
+        if keys.is_empty() {
+            return Ok(());
+        }
+        let options = LockOptions {
+            wait: LockWait::TimeoutMs(self.ctx.settings.lock_wait_timeout_ms),
+            check_existence: true,
+            shared: true,
+            ..LockOptions::default()
+        };
+        let locked = self.txn.lock_keys(keys.clone(), options).await?;
+        found.extend(keys.into_iter().zip(locked).map(|(key, locked)| (key, locked.exists)));
+        Ok(())
+    }
+
+    /// Whether a row's parents are there, those that it had before left out. [`TableWriter::find_parents`] has looked for them.
+    pub(crate) fn check_parents(&self, row: &[Datum], old: Option<&[Datum]>) -> Result<()> {
+        for parent in &self.references.parents {
+            if old.is_some_and(|old| parent.is_same(old, row)) {
+                continue;
+            }
+            let is_there = match parent.of(self.eval, row)? {
+                Parent::None => true,
+                Parent::Missing => false,
+                Parent::Key(key) => match self.txn.own_write(&key) {
+                    Some(own) => own.is_some(),
+                    None => self.references.found.get(&key) == Some(&true),
+                },
+            };
+            if !is_there {
+                return Err(no_parent(&database_of(&self.ctx.schema, self.table), self.table, parent.key));
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether rows of this table may refer to others of it: then each must be settled before the next one is written.
+    pub fn refers_to_itself(&self) -> bool {
+        self.references.children.iter().any(|child| child.referrer.table.id == self.table.id)
+    }
+
+    /// Whether other rows may change with those of this table.
+    pub fn has_children(&self) -> bool {
+        !self.references.children.is_empty()
+    }
+
+    /// Rows that were read before some of them changed or went, as they are now.
+    pub async fn as_they_are(&mut self, rows: Vec<(Row, Handle)>) -> Result<Vec<(Row, Handle)>> {
+        let key = |(row, handle): &(Row, Handle)| Ok(row::row_key(self.physical(row)?.id, handle));
+        let keys = rows.iter().map(key).collect::<Result<_>>()?;
+        self.learn(keys, true).await?;
+        let mut current = Vec::with_capacity(rows.len());
+        for (row, handle) in rows {
+            if let Some(row) = self.row_of(&handle, &row).await? {
+                current.push((row, handle));
+            }
+        }
+        Ok(current)
+    }
+
+    /// Another row has taken the place of those that were deleted since the last [`TableWriter::settle`].
+    pub fn replaced_by(&mut self, row: &[Datum]) {
+        self.references.gone.iter_mut().for_each(|gone| gone.new = Some(row.to_vec()));
+    }
+
+    /// Does to the children of changed and deleted rows what their foreign keys say.
+    pub async fn settle(&mut self) -> Result<()> {
+        let gone = std::mem::take(&mut self.references.gone);
+        if gone.is_empty() {
+            return Ok(());
+        }
+        let ts = match self.txn.mode() {
+            // After the locks on the parents: whoever had them shared is seen.
+            TxnMode::Pessimistic => self.ctx.client.timestamp().await?,
+            TxnMode::Optimistic => self.txn.start_ts().await?,
+        };
+        let view = self.txn.view(ts);
+        for child in &self.references.children {
+            self.refuse(child, &gone, &view).await?;
+            for gone in &gone {
+                match child.action(gone) {
+                    Some(ReferenceAction::Cascade | ReferenceAction::SetNull) => {
+                        self.follow(child, gone, &view).await?
+                    }
+                    _ => continue,
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn settle_deeper(&mut self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(self.settle())
+    }
+
+    /// Fails if there are children of rows that must have none.
+    async fn refuse(&self, child: &ChildKey<'_>, gone: &[Gone], view: &ReadView) -> Result<()> {
+        let refuses = |action| !matches!(action, ReferenceAction::Cascade | ReferenceAction::SetNull);
+        let mut ranges = Vec::new();
+        for gone in gone.iter().filter(|gone| child.action(gone).is_some_and(refuses)) {
+            ranges.extend(child.range(self.eval, &gone.old)?);
+        }
+        let options = ScanOptions { limit: Some(1), key_only: true, ..ScanOptions::default() };
+        let first =
+            |range: KeyRange| async move { Ok::<_, Error>(view.scan(range, options).next_page().await?) };
+        let mut pages = futures::stream::iter(ranges).map(first).buffer_unordered(LOOKUPS_TOGETHER);
+        while let Some(page) = pages.try_next().await? {
+            if page.is_some_and(|page| !page.is_empty()) {
+                return Err(has_children(child.referrer));
+            }
+        }
+        Ok(())
+    }
+
+    /// Deletes or changes the children of a row.
+    async fn follow(&self, child: &ChildKey<'_>, gone: &Gone, view: &ReadView) -> Result<()> {
+        let Some(range) = child.range(self.eval, &gone.old)? else { return Ok(()) };
+        let mut scanner = view.scan(range.clone(), ScanOptions::default());
+        while let Some(page) = scanner.next_page().await? {
+            if page.is_empty() {
+                continue;
+            }
+            self.ctx.check_cancelled()?;
+            self.ctx.charge_writes()?;
+            if self.references.depth + 1 >= DEPTH_MAX {
+                return Err(Error::ForeignKeyTooDeep);
+            }
+            let mut writer = TableWriter::new(self.ctx, self.eval, &child.referrer.table).await?;
+            writer.references.depth = self.references.depth + 1;
+            let children = writer.children(child, &range, page).await?;
+            match (child.action(gone), &gone.new) {
+                (Some(ReferenceAction::Cascade), _) if gone.deleted => writer.delete_all(&children).await?,
+                (Some(ReferenceAction::Cascade), parent) => {
+                    writer.change_all(child, children, parent.as_ref()).await?;
+                }
+                _ => writer.change_all(child, children, None).await?,
+            }
+        }
+        Ok(())
+    }
+
+    /// The rows behind entries, as they are under locks, as far as they still refer to the parent.
+    async fn children(
+        &mut self,
+        key: &ChildKey<'_>,
+        range: &KeyRange,
+        page: Vec<KvPair>,
+    ) -> Result<Vec<(Row, Handle)>> {
+        let table = self.table;
+        let handle = |pair: &KvPair| match table.is_clustered(key.index) {
+            true => row::handle_of_row_key(table, &pair.key),
+            false => index::handle_of_entry(table, key.index, &pair.key, &pair.value),
+        };
+        let handles = page.iter().map(handle).collect::<Result<Vec<_>>>()?;
+        self.learn(handles.iter().map(|handle| row::row_key(table.id, handle)).collect(), true).await?;
+        let mut children = Vec::with_capacity(handles.len());
+        for handle in handles {
+            // Tables with foreign keys have no partitions.
+            if let Some(row) = self.row_of(&handle, &[]).await?
+                && key.refers(self.eval, &row, range)?
+            {
+                children.push((row, handle));
+            }
+        }
+        Ok(children)
+    }
+
+    async fn delete_all(&mut self, rows: &[(Row, Handle)]) -> Result<()> {
+        let mut given_up = Vec::new();
+        for (row, handle) in rows {
+            given_up.extend(self.unique_entries(row, handle)?);
+        }
+        self.lock_given_up(given_up).await?;
+        for (row, handle) in rows {
+            self.delete(row, handle)?;
+        }
+        self.settle_deeper().await
+    }
+
+    async fn change_all(
+        &mut self,
+        key: &ChildKey<'_>,
+        rows: Vec<(Row, Handle)>,
+        parent: Option<&Vec<Datum>>,
+    ) -> Result<()> {
+        let mut changes = Vec::with_capacity(rows.len());
+        for (old, old_handle) in rows {
+            let mut new = key.changed(self.eval, &old, parent);
+            let generated = self.ctx.generated_of(self.table.id);
+            generate(self.eval, self.table, generated, &mut new, RowAt::changed(1, false))?;
+            let new_handle = self.handle_of(&new, &old_handle)?;
+            changes.push(RowChange { old, old_handle, new, new_handle });
+        }
+        self.check_now();
+        self.prepare_changes(&changes).await?;
+        for change in &changes {
+            self.update(&change.old, &change.old_handle, &change.new, &change.new_handle)?;
+        }
+        self.settle_deeper().await
+    }
+
+    /// The handle of a changed row, which had this one.
+    pub fn handle_of(&self, row: &[Datum], old: &Handle) -> Result<Handle> {
+        match self.table.handle {
+            HandleKind::Hidden => Ok(old.clone()),
+            HandleKind::Int { .. } | HandleKind::Common => index::handle_of_row(self.eval, self.table, row)?
+                .ok_or_else(|| Error::internal("a row has no primary key")),
+        }
+    }
+
+    /// Makes sure that duplicates and missing parents among changed rows will be found.
+    pub async fn prepare_changes(&mut self, changes: &[RowChange]) -> Result<()> {
+        let (mut moving, mut given_up) = (Vec::new(), Vec::new());
+        for c in changes {
+            let (takes, gives_up) = self.unique_keys_moved(&c.old, &c.old_handle, &c.new, &c.new_handle)?;
+            if takes {
+                moving.push((c.new.clone(), c.new_handle.clone()));
+            }
+            given_up.extend(gives_up);
+        }
+        if !moving.is_empty() {
+            self.prepare(&moving, false).await?;
+        }
+        let has_new_parents =
+            |c: &&RowChange| self.references.parents.iter().any(|parent| !parent.is_same(&c.old, &c.new));
+        let refers_anew: Vec<&Row> = changes.iter().filter(has_new_parents).map(|c| &c.new).collect();
+        self.find_parents(refers_anew).await?;
+        self.lock_given_up(given_up).await
+    }
+}

@@ -1,0 +1,504 @@
+//! Between types, the way CAST and MySQL's implicit conversions do it: the nearest value, with a warning when it is not exact.
+
+pub mod assignment;
+
+use crate::context::EvalContext;
+use crate::error::{Error, Result};
+use crate::sql_mode::SqlMode;
+use crate::types::collation::Collation;
+use crate::types::datum::Datum;
+use crate::types::decimal::Decimal;
+use crate::types::field_type::{Family, FieldType, LENGTH_UNSPECIFIED, MysqlType, NOT_FIXED_DECIMALS};
+use crate::types::format::{to_bytes, to_text};
+use crate::types::json::{Json, View};
+use crate::types::number;
+use crate::types::number::Used;
+use crate::types::time::duration::Duration;
+use crate::types::time::parse;
+use crate::types::time::parse::{DateRules, ParsedTime};
+use crate::types::time::{Parts, Time};
+
+fn truncated(ctx: &EvalContext, kind: &'static str, value: String) -> Result<()> {
+    ctx.bad_value(Error::TruncatedWrong { kind, value })
+}
+
+/// The number that the bytes of a hexadecimal literal (or BIT) are.
+#[must_use]
+pub fn bytes_to_u64(bytes: &[u8]) -> u64 {
+    bytes.iter().rev().take(8).rev().fold(0, |n, b| n << 8 | u64::from(*b))
+}
+
+/// The number that a JSON document is, if it is one or a boolean.
+fn number_of_json(value: &Datum, from: &FieldType) -> Option<Datum> {
+    let Datum::Bytes(stored) = value else { return None };
+    if from.tp != MysqlType::Json {
+        return None;
+    }
+    match View::new(stored).to_tree() {
+        Json::Bool(value) => Some(Datum::Int(i64::from(value))),
+        Json::Int(value) => Some(Datum::Int(value)),
+        Json::UInt(value) => Some(Datum::UInt(value)),
+        Json::Double(value) => Some(Datum::Double(value)),
+        Json::Decimal(value) => Some(Datum::Decimal(value)),
+        _ => None,
+    }
+}
+
+/// The text in which a number is looked for: a JSON string's own.
+fn number_text(value: &Datum, from: &FieldType) -> String {
+    match value {
+        Datum::Bytes(stored) if from.tp == MysqlType::Json => View::new(stored).to_tree().to_unquoted(),
+        other => to_text(other, from),
+    }
+}
+
+fn is_number_literal(value: &Datum, from: &FieldType) -> bool {
+    matches!(value, Datum::Bytes(_)) && from.unsigned
+}
+
+fn time_number(value: Time, from: &FieldType) -> Decimal {
+    if from.tp == MysqlType::Date {
+        return Decimal::from(value.date_number());
+    }
+    let whole = i128::from(value.datetime_number()) * 1_000_000 + i128::from(value.micros());
+    Decimal::from_i128(whole, 6).rescale(from.fsp())
+}
+
+fn duration_number(value: Duration, from: &FieldType) -> Decimal {
+    let sign = if value.is_negative() { -1 } else { 1 };
+    let whole = i128::from(value.to_number()) * 1_000_000 + sign * i128::from(value.micros());
+    Decimal::from_i128(whole, 6).rescale(from.fsp())
+}
+
+/// The value as a DOUBLE; NULL must be dealt with before.
+pub fn to_f64(ctx: &EvalContext, value: &Datum, from: &FieldType) -> Result<f64> {
+    Ok(match number_of_json(value, from).as_ref().unwrap_or(value) {
+        Datum::Null => 0.0,
+        Datum::Int(v) => *v as f64,
+        Datum::UInt(v) => *v as f64,
+        Datum::Double(v) => *v,
+        Datum::Decimal(v) => v.to_f64(),
+        Datum::Time(v) => time_number(*v, from).to_f64(),
+        Datum::Duration(v) => duration_number(*v, from).to_f64(),
+        Datum::Bytes(b) if is_number_literal(value, from) => bytes_to_u64(b) as f64,
+        Datum::String(_) | Datum::Bytes(_) => {
+            let text = number_text(value, from);
+            let (number, used) = number::parse_f64(&text);
+            // Nothing at all counts as zero.
+            if used != Used::All && !text.trim_start().is_empty() {
+                truncated(ctx, "DOUBLE", text)?;
+            }
+            number
+        }
+    })
+}
+
+/// The value as a DECIMAL with the scale it has by itself.
+pub fn to_decimal(ctx: &EvalContext, value: &Datum, from: &FieldType) -> Result<Decimal> {
+    Ok(match number_of_json(value, from).as_ref().unwrap_or(value) {
+        Datum::Null => Decimal::ZERO,
+        Datum::Int(v) => Decimal::from(*v),
+        Datum::UInt(v) => Decimal::from(*v),
+        Datum::Double(v) => Decimal::from_f64(*v).unwrap_or(if *v > 0.0 {
+            Decimal::max(65, 0)
+        } else {
+            Decimal::max(65, 0).neg()
+        }),
+        Datum::Decimal(v) => *v,
+        Datum::Time(v) => time_number(*v, from),
+        Datum::Duration(v) => duration_number(*v, from),
+        Datum::Bytes(b) if is_number_literal(value, from) => Decimal::from(bytes_to_u64(b)),
+        Datum::String(_) | Datum::Bytes(_) => {
+            let text = number_text(value, from);
+            let (number, used) = number::parse_decimal(&text);
+            if used != Used::All {
+                truncated(ctx, "DECIMAL", text)?;
+            }
+            number
+        }
+    })
+}
+
+/// A date or time without its fraction, which becomes a second if sql_mode does not cut it.
+#[must_use]
+pub fn whole_seconds(ctx: &EvalContext, value: &Datum) -> Datum {
+    let cut = ctx.sql_mode.contains(SqlMode::TIME_TRUNCATE_FRACTIONAL);
+    match value {
+        Datum::Time(time) if cut => Datum::Time(time.truncate(0)),
+        Datum::Time(time) => Datum::Time(time.round(0).unwrap_or(*time)),
+        Datum::Duration(time) if cut => Datum::Duration(time.truncate(0)),
+        Datum::Duration(time) => Datum::Duration(time.round(0)),
+        other => other.clone(),
+    }
+}
+
+/// The value as a signed integer; text is read as digits, numbers are rounded.
+pub fn to_i64(ctx: &EvalContext, value: &Datum, from: &FieldType) -> Result<i64> {
+    Ok(match number_of_json(value, from).as_ref().unwrap_or(value) {
+        Datum::Null => 0,
+        Datum::Int(v) => *v,
+        Datum::UInt(v) => *v as i64,
+        Datum::Double(v) => {
+            let rounded = number::round_half_even(*v);
+            if !(-9_223_372_036_854_775_808.0..9_223_372_036_854_775_808.0).contains(&rounded) {
+                truncated(ctx, "INTEGER", number::format_f64(*v))?;
+            }
+            rounded as i64
+        }
+        Datum::Decimal(v) => {
+            let (number, exact) = v.to_i64();
+            if !exact {
+                truncated(ctx, "DECIMAL", v.to_string())?;
+            }
+            number
+        }
+        Datum::Time(_) | Datum::Duration(_) => to_decimal(ctx, &whole_seconds(ctx, value), from)?.to_i64().0,
+        Datum::Bytes(b) if is_number_literal(value, from) => bytes_to_u64(b) as i64,
+        Datum::String(_) | Datum::Bytes(_) => {
+            let text = number_text(value, from);
+            let parsed = number::parse_int(&text);
+            let limit = if parsed.negative { 1u64 << 63 } else { u64::MAX };
+            if parsed.used != Used::All || parsed.overflow || parsed.magnitude > limit {
+                truncated(ctx, "INTEGER", text)?;
+            }
+            let magnitude = parsed.magnitude.min(limit);
+            if parsed.negative { (magnitude as i64).wrapping_neg() } else { magnitude as i64 }
+        }
+    })
+}
+
+/// The value as an unsigned integer; negative numbers wrap around as in MySQL.
+pub fn to_u64(ctx: &EvalContext, value: &Datum, from: &FieldType) -> Result<u64> {
+    Ok(match value {
+        Datum::Double(v) => {
+            let rounded = number::round_half_even(*v);
+            if !(-9_223_372_036_854_775_808.0..18_446_744_073_709_551_616.0).contains(&rounded) {
+                truncated(ctx, "INTEGER", number::format_f64(*v))?;
+            }
+            if rounded < 0.0 { (rounded as i64) as u64 } else { rounded as u64 }
+        }
+        Datum::Decimal(v) if v.is_negative() => {
+            truncated(ctx, "DECIMAL", v.to_string())?;
+            v.to_i64().0 as u64
+        }
+        Datum::Decimal(v) => {
+            let (number, exact) = v.to_u64();
+            if !exact {
+                truncated(ctx, "DECIMAL", v.to_string())?;
+            }
+            number
+        }
+        other => to_i64(ctx, other, from)? as u64,
+    })
+}
+
+/// Is the value true, as WHERE sees it? `None` for NULL.
+pub fn truth(ctx: &EvalContext, value: &Datum, from: &FieldType) -> Result<Option<bool>> {
+    Ok(match value {
+        Datum::Null => None,
+        Datum::Int(v) => Some(*v != 0),
+        Datum::UInt(v) => Some(*v != 0),
+        Datum::Decimal(v) => Some(!v.is_zero()),
+        Datum::Time(v) => Some(v.0 != 0),
+        Datum::Duration(v) => Some(v.0 != 0),
+        other => Some(to_f64(ctx, other, from)? != 0.0),
+    })
+}
+
+/// Applies sql_mode's rounding and an offset written in the text.
+fn finish_time(ctx: &EvalContext, parsed: &ParsedTime, fsp: u8) -> Option<Time> {
+    let cut = ctx.sql_mode.contains(SqlMode::TIME_TRUNCATE_FRACTIONAL);
+    let time = parsed.round(fsp, cut)?;
+    match parsed.offset {
+        None => Some(time),
+        Some(offset) => ctx.time_zone.utc_to_local(time.add_micros(-i64::from(offset) * 1_000_000)?).into(),
+    }
+}
+
+/// Warns of signs between the parts of a date that go out of use.
+pub fn note_delimiter(ctx: &EvalContext, text: &str, parsed: Option<&ParsedTime>) {
+    if let Some(odd) = parsed.and_then(|parsed| parsed.odd) {
+        let (code, message) = odd.warning(text, 1);
+        ctx.warn(&Error::refused(code, message));
+    }
+}
+
+/// As [`to_time`] where only the date counts: what is wrong with a text is said of a date.
+pub fn to_date(ctx: &EvalContext, value: &Datum, from: &FieldType, rules: DateRules) -> Result<Option<Time>> {
+    if matches!(value, Datum::String(_) | Datum::Bytes(_)) && !is_number_literal(value, from) {
+        let text = to_text(value, from);
+        let parsed = parse::parse_datetime(&text, rules);
+        note_delimiter(ctx, &text, parsed.as_ref());
+        let time = parsed.and_then(|parsed| finish_time(ctx, &parsed, 6));
+        if time.is_none() || parsed.is_some_and(|parsed| parsed.truncated) {
+            truncated(ctx, "date", text)?;
+        }
+        return Ok(time);
+    }
+    to_time(ctx, value, from, 6, rules)
+}
+
+/// The value as a DATE or DATETIME of `fsp` digits. `None`, after a warning, when it is none.
+pub fn to_time(
+    ctx: &EvalContext,
+    value: &Datum,
+    from: &FieldType,
+    fsp: u8,
+    rules: DateRules,
+) -> Result<Option<Time>> {
+    let refuse = || -> Result<Option<Time>> {
+        let value = to_text(value, from);
+        ctx.bad_value(Error::IncorrectValue { kind: "datetime", value })?;
+        Ok(None)
+    };
+    match value {
+        Datum::Null => Ok(None),
+        Datum::Time(v) => {
+            let parts = v.parts();
+            if !rules.accept(&parts) && !rules.allow_invalid {
+                return refuse();
+            }
+            match ctx.sql_mode.contains(SqlMode::TIME_TRUNCATE_FRACTIONAL) {
+                _ if from.fsp() <= fsp => Ok(Some(*v)),
+                true => Ok(Some(v.truncate(fsp))),
+                false => v.round(fsp).map_or_else(refuse, |t| Ok(Some(t))),
+            }
+        }
+        Datum::Duration(v) => {
+            let today = today(ctx);
+            Ok(today.add_micros(v.0).and_then(|t| t.round(fsp)))
+        }
+        Datum::String(_) | Datum::Bytes(_) if !is_number_literal(value, from) => {
+            let text = to_text(value, from);
+            let Some(parsed) = parse::parse_datetime(&text, rules) else { return refuse() };
+            note_delimiter(ctx, &text, Some(&parsed));
+            if parsed.truncated {
+                truncated(ctx, "datetime", text)?;
+            }
+            finish_time(ctx, &parsed, fsp).map_or_else(refuse, |t| Ok(Some(t)))
+        }
+        _ if from.tp == MysqlType::Year => refuse(),
+        _ => {
+            let number = to_decimal(ctx, value, from)?;
+            let Some(mut parsed) = parse::datetime_of_number(number.truncate(0).to_i64().0, rules) else {
+                return refuse();
+            };
+            match fraction(&number) {
+                (0, 0) => {}
+                (micros, digit) if parsed.has_time => {
+                    (parsed.parts.micros, parsed.seventh_digit) = (micros, digit);
+                }
+                _ => truncated(ctx, "date", to_text(value, from))?,
+            }
+            finish_time(ctx, &parsed, fsp).map_or_else(refuse, |t| Ok(Some(t)))
+        }
+    }
+}
+
+/// A number's fraction: microseconds and the digit behind them.
+fn fraction(number: &Decimal) -> (u32, u32) {
+    let digits = number.truncate(7).rescale(7).unscaled() % Decimal::from_i128(10_000_000, 0).unscaled();
+    let digits = u32::try_from(digits.abs()).unwrap_or(0);
+    (digits / 10, digits % 10)
+}
+
+/// The date on which the statement started, in the session's zone.
+#[must_use]
+pub fn today(ctx: &EvalContext) -> Time {
+    ctx.time_zone.from_unix_micros(ctx.now_micros).unwrap_or(Time::ZERO).to_date()
+}
+
+/// The value as a TIME of `fsp` digits. `None`, after a warning, when it is none.
+pub fn to_duration(ctx: &EvalContext, value: &Datum, from: &FieldType, fsp: u8) -> Result<Option<Duration>> {
+    let cut = ctx.sql_mode.contains(SqlMode::TIME_TRUNCATE_FRACTIONAL);
+    let parsed = match value {
+        Datum::Null => return Ok(None),
+        Datum::Duration(v) if from.fsp() <= fsp => return Ok(Some(*v)),
+        Datum::Duration(v) => return Ok(Some(if cut { v.truncate(fsp) } else { v.round(fsp) })),
+        Datum::Time(v) => {
+            let v = v.time_of_day();
+            return Ok(Some(if cut { v.truncate(fsp) } else { v.round(fsp) }));
+        }
+        Datum::String(_) | Datum::Bytes(_) if !is_number_literal(value, from) => {
+            parse::parse_duration(&to_text(value, from))
+        }
+        _ => {
+            let number = to_decimal(ctx, value, from)?;
+            let mut parsed =
+                parse::duration_of_number(number.truncate(0).to_i64().0).filter(|p| !p.out_of_range);
+            if let Some(p) = parsed.as_mut() {
+                let (micros, seventh_digit) = fraction(&number);
+                p.value.0 += if number.is_negative() { -i64::from(micros) } else { i64::from(micros) };
+                p.seventh_digit = seventh_digit;
+            }
+            parsed
+        }
+    };
+    let Some(parsed) = parsed else {
+        truncated(ctx, "time", to_text(value, from))?;
+        return Ok(None);
+    };
+    if parsed.truncated || parsed.out_of_range {
+        truncated(ctx, "time", to_text(value, from))?;
+    }
+    Ok(Some(parsed.round(fsp, cut)))
+}
+
+/// CAST: the value as `to`, NULL where MySQL gives NULL.
+pub fn cast(ctx: &EvalContext, value: &Datum, from: &FieldType, to: &FieldType) -> Result<Datum> {
+    if value.is_null() {
+        return Ok(Datum::Null);
+    }
+    match to.family() {
+        Family::Null => Ok(Datum::Null),
+        Family::Int if to.tp == MysqlType::Year => cast_year(ctx, value, from),
+        Family::Int if to.unsigned => to_u64(ctx, value, from).map(Datum::UInt),
+        Family::Int => to_i64(ctx, value, from).map(Datum::Int),
+        Family::Double => cast_double(ctx, value, from, to),
+        Family::Decimal => cast_decimal(ctx, value, from, to),
+        Family::Time => cast_time(ctx, value, from, to),
+        Family::Duration => Ok(to_duration(ctx, value, from, to.fsp())?.into()),
+        Family::String => cast_string(ctx, value, from, to),
+        Family::Enum if from == to => Ok(value.clone()),
+        Family::Enum => self::assignment::to_enum(value, from, to).map_or_else(
+            || truncated(ctx, "ENUM", to_text(value, from)).map(|()| Datum::UInt(0)),
+            |v| Ok(Datum::UInt(v)),
+        ),
+        Family::Json => crate::types::json::cast(value, from),
+    }
+}
+
+fn cast_double(ctx: &EvalContext, value: &Datum, from: &FieldType, to: &FieldType) -> Result<Datum> {
+    let mut number = to_f64(ctx, value, from)?;
+    if to.tp == MysqlType::Float {
+        let single = number as f32;
+        if single.is_infinite() {
+            return Err(Error::DataOutOfRange {
+                kind: "DOUBLE",
+                expr: format!("cast({} as float)", number::format_f64(number)),
+            });
+        }
+        number = f64::from(single);
+    }
+    if to.decimals < NOT_FIXED_DECIMALS {
+        let factor = 10f64.powi(i32::from(to.decimals));
+        let rounded = number::round_half_even(number * factor) / factor;
+        number = if rounded.is_finite() { rounded } else { number };
+    }
+    Ok(Datum::Double(number))
+}
+
+fn cast_decimal(ctx: &EvalContext, value: &Datum, from: &FieldType, to: &FieldType) -> Result<Datum> {
+    let number = to_decimal(ctx, value, from)?;
+    let fitted = number.rescale(to.decimals);
+    if fitted.fits(to.flen) {
+        return Ok(Datum::Decimal(fitted));
+    }
+    ctx.bad_value(Error::OutOfRangeColumn { column: to_text(value, from), row: 1 })?;
+    let max = Decimal::max(to.flen, to.decimals);
+    Ok(Datum::Decimal(if fitted.is_negative() { max.neg() } else { max }))
+}
+
+fn cast_time(ctx: &EvalContext, value: &Datum, from: &FieldType, to: &FieldType) -> Result<Datum> {
+    let rules = DateRules::of(ctx.sql_mode);
+    if let (MysqlType::Date, Datum::Duration(time)) = (to.tp, value) {
+        // What is no time of day is counted from now.
+        let now = ctx.time_zone.from_unix_micros(ctx.now_micros).unwrap_or(Time::ZERO);
+        let is_clock = (0..86_400_000_000).contains(&time.0);
+        return Ok(now.add_micros(if is_clock { 0 } else { time.0 }).map(Time::to_date).into());
+    }
+    if to.tp == MysqlType::Date {
+        // A date is the day of the datetime: its time of day is cut, not rounded.
+        return Ok(to_date(ctx, value, from, rules)?.map(Time::to_date).into());
+    }
+    Ok(to_time(ctx, value, from, to.fsp(), rules)?.into())
+}
+
+fn cast_year(ctx: &EvalContext, value: &Datum, from: &FieldType) -> Result<Datum> {
+    let number = match value {
+        Datum::Time(v) => i64::from(v.year()),
+        Datum::Duration(_) => i64::from(today(ctx).year()),
+        text @ (Datum::String(_) | Datum::Bytes(_)) if !is_number_literal(text, from) => {
+            let shown = to_text(text, from);
+            let parsed = number::parse_int(&shown);
+            if parsed.used == Used::Prefix {
+                truncated(ctx, "YEAR", shown)?;
+            }
+            parsed.magnitude.min(99_999) as i64 * if parsed.negative { -1 } else { 1 }
+        }
+        other => to_i64(ctx, other, from)?,
+    };
+    let is_text = value.as_bytes().is_some();
+    if is_text && number == 0 && !to_text(value, from).trim_start().starts_with(|c: char| c.is_ascii_digit())
+    {
+        let value = to_text(value, from);
+        ctx.bad_value(Error::WrongLiteral { kind: "YEAR", value })?;
+        return Ok(Datum::Null);
+    }
+    let Some(year) =
+        self::assignment::year_of_number(number, is_text && to_text(value, from).trim().len() != 4)
+    else {
+        truncated(ctx, "YEAR", to_text(value, from))?;
+        return Ok(Datum::Null);
+    };
+    Ok(Datum::UInt(year))
+}
+
+fn cast_string(ctx: &EvalContext, value: &Datum, from: &FieldType, to: &FieldType) -> Result<Datum> {
+    if to.collation == Collation::Binary {
+        let mut bytes = to_bytes(value, from);
+        if to.flen != LENGTH_UNSPECIFIED && !to.is_blob() {
+            let length = to.flen as usize;
+            if bytes.len() > length {
+                let value = String::from_utf8_lossy(&bytes).into_owned();
+                ctx.bad_value(Error::TruncatedText { kind: "BINARY", length: to.flen, value })?;
+                bytes.truncate(length);
+            } else if to.tp == MysqlType::Char {
+                bytes.resize(length, 0);
+            }
+        }
+        return Ok(Datum::Bytes(bytes));
+    }
+    let text = match value {
+        Datum::String(v) => v.clone(),
+        Datum::Bytes(_) if from.tp == MysqlType::Json => to_text(value, from),
+        Datum::Bytes(v) => match to.collation.charset().decode(v) {
+            Some(text) => text.into_owned(),
+            None => {
+                let shown = v.iter().take(6).map(|b| format!("{b:02X}")).collect::<String>();
+                let charset = to.collation.charset().name();
+                ctx.bad_value(Error::InvalidCharacterString { charset, value: shown })?;
+                return Ok(Datum::Null);
+            }
+        },
+        other => to_text(other, from),
+    };
+    let text = convert_charset(text, to.collation);
+    if to.flen != LENGTH_UNSPECIFIED && !to.is_blob() {
+        let length = to.flen as usize;
+        if text.len() > length
+            && let Some((end, _)) = text.char_indices().nth(length)
+        {
+            let cut = text[..end].to_string();
+            ctx.bad_value(Error::TruncatedText { kind: "CHAR", length: to.flen, value: text })?;
+            return Ok(Datum::String(cut));
+        }
+    }
+    Ok(Datum::String(text))
+}
+
+/// Replaces what the character set cannot hold by `?`.
+#[must_use]
+pub fn convert_charset(text: String, collation: Collation) -> String {
+    let charset = collation.charset();
+    if text.is_ascii() || text.chars().all(|c| charset.can_hold(c)) {
+        return text;
+    }
+    text.chars().map(|c| if charset.can_hold(c) { c } else { '?' }).collect()
+}
+
+/// The fields of a date made of numbers.
+#[must_use]
+pub fn date_parts(year: u32, month: u32, day: u32) -> Parts {
+    Parts { year, month, day, ..Parts::default() }
+}

@@ -1,0 +1,189 @@
+//! Dictionary-coded columns: where a batch has few different values, each row has one byte that says which.
+//!
+//! Stores keep columns so. A *coded batch* has them in the place of plain ones, and so a schema of its own. Expressions take both: a
+//! comparison of a coded column with constants is made once for each value, whatever else reads it gets it decoded. No coded batch
+//! leaves a store's plan. NULL is a value of the dictionary like any other.
+
+use std::hash::Hash;
+use std::sync::Arc;
+
+use ahash::AHashMap;
+use arrow::array::{
+    Array, ArrayRef, AsArray, BooleanArray, BooleanBufferBuilder, DictionaryArray, NullArray, RecordBatch,
+    UInt32Array,
+};
+use arrow::buffer::BooleanBuffer;
+use arrow::compute::{FilterBuilder, take};
+use arrow::datatypes::{
+    DataType, Decimal128Type, Field, Int64Type, Schema, SchemaRef, UInt8Type, UInt64Type,
+};
+
+use crate::batch;
+use crate::context::EvalContext;
+use crate::error::Result;
+use crate::expr::Expr;
+use crate::expr::is_total;
+
+/// A value stands for so many rows on average, or the column stays plain.
+const ROWS_PER_VALUE_MIN: usize = 4;
+/// While one of so many rows is left, to compare them all costs less than to pick these out.
+const DENSE: usize = 4;
+
+/// A coded column.
+pub type Coded = DictionaryArray<UInt8Type>;
+
+/// The column coded, or as it is where it has many different values.
+#[must_use]
+pub fn encode(array: ArrayRef) -> ArrayRef {
+    let found = match array.data_type() {
+        DataType::Utf8 => codes(array.as_string::<i32>().iter()),
+        DataType::Binary => codes(array.as_binary::<i32>().iter()),
+        DataType::Int64 => codes(array.as_primitive::<Int64Type>().iter()),
+        DataType::UInt64 => codes(array.as_primitive::<UInt64Type>().iter()),
+        DataType::Decimal128(..) => codes(array.as_primitive::<Decimal128Type>().iter()),
+        _ => None,
+    };
+    let coded = found.and_then(|(codes, firsts)| {
+        let values = take(&array, &UInt32Array::from(firsts), None).ok()?;
+        Coded::try_new(codes.into(), values).ok()
+    });
+    coded.map_or(array, |coded| Arc::new(coded))
+}
+
+/// The code of each row, and the first row of each code.
+fn codes<T: Hash + Eq>(values: impl ExactSizeIterator<Item = T>) -> Option<(Vec<u8>, Vec<u32>)> {
+    let values_max = (values.len() / ROWS_PER_VALUE_MIN).min(usize::from(u8::MAX));
+    let mut known = AHashMap::with_capacity(values_max + 1);
+    let (mut codes, mut firsts) = (Vec::with_capacity(values.len()), Vec::new());
+    for (row, value) in values.enumerate() {
+        codes.push(*known.entry(value).or_insert_with(|| {
+            firsts.push(row as u32);
+            (firsts.len() - 1) as u8
+        }));
+        if firsts.len() > values_max {
+            return None;
+        }
+    }
+    (!codes.is_empty()).then_some((codes, firsts))
+}
+
+/// The column with a value in each row.
+pub fn decode(array: &ArrayRef) -> Result<ArrayRef> {
+    match array.as_dictionary_opt::<UInt8Type>() {
+        Some(coded) => Ok(take(coded.values(), coded.keys(), None)?),
+        None => Ok(Arc::clone(array)),
+    }
+}
+
+/// Bytes that a column takes when it is decoded, roughly.
+#[must_use]
+pub fn plain_size(array: &ArrayRef) -> usize {
+    let texts = |offsets: &[i32]| size_of_val(offsets) + (offsets[offsets.len() - 1] - offsets[0]) as usize;
+    match array.data_type() {
+        DataType::Dictionary(..) => {
+            let values = array.as_any_dictionary().values();
+            plain_size(values) * array.len() / values.len().max(1)
+        }
+        DataType::Utf8 => texts(array.as_string::<i32>().value_offsets()),
+        DataType::Binary => texts(array.as_binary::<i32>().value_offsets()),
+        other => other.primitive_width().unwrap_or(0) * array.len(),
+    }
+}
+
+/// A batch of columns of which some may be coded.
+pub fn batch_of(columns: Vec<ArrayRef>, rows: usize) -> Result<RecordBatch> {
+    let fields = columns.iter().map(|array| Field::new("", array.data_type().clone(), true));
+    batch::of_arrays(&Arc::new(Schema::new(fields.collect::<Vec<_>>())), columns, rows)
+}
+
+/// The batch with all columns decoded.
+pub fn plain(rows: &RecordBatch, schema: &SchemaRef) -> Result<RecordBatch> {
+    batch::of_arrays(schema, rows.columns().iter().map(decode).collect::<Result<_>>()?, rows.num_rows())
+}
+
+/// The coded column that an expression is.
+#[must_use]
+pub fn column<'b>(expr: &Expr, rows: &'b RecordBatch) -> Option<&'b Coded> {
+    let Expr::Column { index, .. } = expr else { return None };
+    rows.columns().get(*index)?.as_dictionary_opt()
+}
+
+/// Which rows pass all conditions. One that may fail or warn, or that is slow, sees only what those before it let pass.
+pub fn passing(rows: &RecordBatch, predicates: &[&Expr], ctx: &EvalContext) -> Result<BooleanBuffer> {
+    let all = rows.num_rows();
+    let mut passing = BooleanBuffer::new_set(all);
+    for predicate in predicates {
+        let left = passing.count_set_bits();
+        if left == 0 {
+            break;
+        }
+        let read = predicate.columns();
+        let is_text = |at: &usize| matches!(rows.column(*at).data_type(), DataType::Utf8 | DataType::Binary);
+        if left == all || (left * DENSE > all && is_total(predicate) && !read.iter().any(is_text)) {
+            passing = &passing & &trues(&predicate.eval_predicate(ctx, rows)?);
+            continue;
+        }
+        let truths = trues(&predicate.eval_predicate(ctx, &select(rows, &passing, &read)?)?);
+        let places: Vec<usize> = passing.set_indices().collect();
+        let mut fewer = BooleanBufferBuilder::new(all);
+        fewer.append_n(all, false);
+        truths.set_indices().for_each(|at| fewer.set_bit(places[at], true));
+        passing = fewer.finish();
+    }
+    Ok(passing)
+}
+
+fn trues(truths: &BooleanArray) -> BooleanBuffer {
+    truths.nulls().map_or_else(|| truths.values().clone(), |nulls| truths.values() & nulls.inner())
+}
+
+/// Some rows of some columns; the other columns keep their places, and must not be read.
+pub fn select(rows: &RecordBatch, chosen: &BooleanBuffer, columns: &[usize]) -> Result<RecordBatch> {
+    if chosen.count_set_bits() == rows.num_rows() {
+        return Ok(rows.clone());
+    }
+    let filter = FilterBuilder::new(&BooleanArray::new(chosen.clone(), None));
+    let filter = if columns.len() > 1 { filter.optimize() } else { filter }.build();
+    let unread: ArrayRef = Arc::new(NullArray::new(filter.count()));
+    let mut arrays = vec![unread; rows.num_columns()];
+    for at in columns {
+        arrays[*at] = filter.filter(rows.column(*at))?;
+    }
+    batch_of(arrays, filter.count())
+}
+
+#[cfg(test)]
+mod tests {
+    use arrow::array::{Int64Array, StringArray};
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::{Collation, FieldType, registry};
+
+    proptest! {
+        #[test]
+        fn coded_rows_pass_as_plain_ones_do(
+            rows in prop::collection::vec((prop::option::of(0..9i64), prop::option::of("[aAb]{0,2}")), 100..300),
+            bound in 0..9i64,
+        ) {
+            let (numbers, texts): (Vec<_>, Vec<_>) = rows.iter().cloned().unzip();
+            let columns: Vec<ArrayRef> = vec![Arc::new(Int64Array::from(numbers)), Arc::new(StringArray::from(texts))];
+            let coded = batch_of(columns.iter().cloned().map(encode).collect(), rows.len()).unwrap();
+            let whole = batch_of(columns, rows.len()).unwrap();
+            let ctx = EvalContext::default();
+            let call = |name, args| registry::resolve(&ctx, name, args).unwrap();
+            let number = Expr::column(0, "n", FieldType::bigint());
+            let text = Expr::column(1, "t", FieldType::varchar(9, Collation::DEFAULT));
+            prop_assert!(column(&number, &coded).is_some() && column(&text, &coded).is_some());
+            let like = call("like", vec![text.clone(), Expr::string("a%", Collation::DEFAULT)]);
+            let predicates = [
+                call("<=", vec![number.clone(), Expr::int(bound)]),
+                call("or", vec![like, call("is_null", vec![text])]),
+                call("-", vec![number, Expr::int(2)]),
+            ];
+            let passing = passing(&coded, &predicates.each_ref(), &ctx).unwrap();
+            let got = plain(&select(&coded, &passing, &[0, 1]).unwrap(), &whole.schema()).unwrap();
+            prop_assert_eq!(got, batch::filter(whole, &predicates, &ctx).unwrap());
+        }
+    }
+}

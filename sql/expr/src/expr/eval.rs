@@ -1,0 +1,330 @@
+//! Evaluation over a batch of columns or over one row of datums.
+
+use arrow::array::{Array, ArrayRef, BooleanArray, Float64Array, Int64Array, UInt64Array};
+use arrow::buffer::BooleanBuffer;
+use arrow::record_batch::RecordBatch;
+
+use crate::array::{ColumnBuilder, Reader, repeat};
+use crate::context::EvalContext;
+use crate::convert;
+use crate::error::{Error, Result};
+use crate::expr::dictionary;
+use crate::expr::dictionary::Coded;
+use crate::expr::is_total;
+use crate::expr::{Call, Expr, Scope, Volatility};
+use crate::types::{Datum, FieldType};
+
+/// Results of more bytes are charged to the statement, one by one: a batch of smaller ones is small.
+const LARGE_BYTES: usize = 4096;
+/// Rows between two looks whether the statement was killed.
+const ROWS_BETWEEN_CHECKS: usize = 64;
+
+/// Where columns come from.
+#[derive(Clone, Copy)]
+pub enum Input<'a> {
+    Batch(&'a RecordBatch),
+    /// One row; empty when there are no columns.
+    Row(&'a [Datum]),
+}
+
+impl Input<'_> {
+    /// Number of rows.
+    #[must_use]
+    pub fn rows(&self) -> usize {
+        match self {
+            Input::Batch(batch) => batch.num_rows(),
+            Input::Row(_) => 1,
+        }
+    }
+}
+
+/// A result: one value for all rows, or one for each.
+#[derive(Debug, Clone)]
+pub enum Value {
+    Scalar(Datum),
+    Array(ArrayRef),
+}
+
+impl Value {
+    /// One value per row.
+    pub fn into_array(self, field_type: &FieldType, rows: usize) -> Result<ArrayRef> {
+        match self {
+            Value::Array(array) => Ok(array),
+            Value::Scalar(value) => repeat(field_type, &value, rows),
+        }
+    }
+
+    /// The value, when it is the same for all rows.
+    #[must_use]
+    pub fn as_scalar(&self) -> Option<&Datum> {
+        match self {
+            Value::Scalar(value) => Some(value),
+            Value::Array(_) => None,
+        }
+    }
+
+    /// The value of one row.
+    #[must_use]
+    pub fn get(&self, field_type: &FieldType, row: usize) -> Datum {
+        match self {
+            Value::Scalar(value) => value.clone(),
+            Value::Array(array) => crate::array::datum_at(array, field_type, row),
+        }
+    }
+}
+
+/// Reads rows of a value.
+enum Rows<'a> {
+    Scalar(&'a Datum),
+    Array(Reader<'a>),
+}
+
+impl Expr {
+    /// Evaluates over a batch: an array of the Arrow type that belongs to the expression's type.
+    pub fn eval(&self, ctx: &EvalContext, batch: &RecordBatch) -> Result<ArrayRef> {
+        let (value, rows) = (self.eval_value(ctx, &Input::Batch(batch))?, batch.num_rows());
+        if let Value::Scalar(value) = &value {
+            ctx.memory.has_room(size_of(value).saturating_mul(rows))?;
+        }
+        value.into_array(self.field_type(), rows)
+    }
+
+    /// Evaluates as WHERE does: true, false or NULL per row.
+    pub fn eval_predicate(&self, ctx: &EvalContext, batch: &RecordBatch) -> Result<BooleanArray> {
+        if let Some((coded, results)) = self.by_values(ctx, &Input::Batch(batch))?
+            && results.null_count() == 0
+        {
+            let truths = truth_of(ctx, &Value::Array(results), self.field_type(), coded.values().len())?;
+            let mut passes = [false; 1 << u8::BITS];
+            truths.values().set_indices().for_each(|code| passes[code] = true);
+            return Ok(BooleanArray::new(
+                bits_of(coded.keys().values(), |code| passes[usize::from(code)]),
+                None,
+            ));
+        }
+        let value = self.eval_value(ctx, &Input::Batch(batch))?;
+        truth_of(ctx, &value, self.field_type(), batch.num_rows())
+    }
+
+    /// Evaluates, keeping a value that all rows share as one.
+    pub fn eval_value(&self, ctx: &EvalContext, input: &Input<'_>) -> Result<Value> {
+        match self {
+            Expr::Column { index, field_type, .. } => match input {
+                Input::Batch(batch) => {
+                    let column = batch.columns().get(*index);
+                    let column = column.ok_or_else(|| {
+                        Error::Internal(format!("no column {index} ({field_type:?}) in the input"))
+                    })?;
+                    dictionary::decode(column).map(Value::Array)
+                }
+                Input::Row(row) => {
+                    let value = row.get(*index).cloned().map(Value::Scalar);
+                    value.ok_or_else(|| Error::Internal(format!("no column {index} in the input")))
+                }
+            },
+            Expr::Literal { value, .. } => Ok(Value::Scalar(value.clone())),
+            Expr::Param { index, field_type } => {
+                let value = ctx.params.get(*index);
+                let value =
+                    value.ok_or_else(|| Error::Internal(format!("parameter {index} has no value")))?;
+                adapt_param(ctx, value, field_type).map(Value::Scalar)
+            }
+            Expr::Call(call) => match self.by_values(ctx, input)? {
+                Some((coded, results)) => {
+                    Ok(Value::Array(arrow::compute::take(&results, coded.keys(), None)?))
+                }
+                None => call.eval_value(ctx, input),
+            },
+        }
+    }
+
+    /// Of a comparison of a coded column with constants: the column, and the result for each value of its dictionary.
+    fn by_values<'b>(&self, ctx: &EvalContext, input: &Input<'b>) -> Result<Option<(&'b Coded, ArrayRef)>> {
+        let (Expr::Call(call), Input::Batch(batch)) = (self, *input) else { return Ok(None) };
+        let Some(coded) = call.args.first().and_then(|arg| dictionary::column(arg, batch)) else {
+            return Ok(None);
+        };
+        let is_value = |arg: &Expr| matches!(arg, Expr::Literal { .. } | Expr::Param { .. });
+        if call.func.lazy.is_some() || !call.args[1..].iter().all(is_value) || !is_total(self) {
+            return Ok(None);
+        }
+        let mut args = vec![Value::Array(coded.values().clone())];
+        for arg in &call.args[1..] {
+            args.push(arg.eval_value(ctx, input)?);
+        }
+        let count = coded.values().len();
+        Ok(Some((coded, call.apply(ctx, &args, count)?.into_array(&call.field_type, count)?)))
+    }
+}
+
+/// A parameter may come in another form than the one the plan was made for.
+fn adapt_param(ctx: &EvalContext, value: &Datum, to: &FieldType) -> Result<Datum> {
+    use crate::types::field_type::Family as F;
+    let fits = match (value, to.family()) {
+        (Datum::Null, _)
+        | (Datum::Double(_), F::Double)
+        | (Datum::Time(_), F::Time)
+        | (Datum::Duration(_), F::Duration)
+        // A document of an outer row.
+        | (Datum::Bytes(_), F::Json)
+        | (_, F::Null) => true,
+        (Datum::Int(_), F::Int) => !to.unsigned,
+        (Datum::UInt(_), F::Int | F::Enum) => to.unsigned,
+        (Datum::Decimal(d), F::Decimal) => d.scale() == to.decimals,
+        (Datum::String(_), F::String) => !to.is_binary_string(),
+        (Datum::Bytes(_), F::String) => to.is_binary_string(),
+        _ => false,
+    };
+    if fits {
+        return Ok(value.clone());
+    }
+    convert::cast(ctx, value, &type_of(value), to)
+}
+
+/// Bytes that a value has outside itself.
+fn size_of(value: &Datum) -> usize {
+    value.as_bytes().map_or(0, <[u8]>::len)
+}
+
+/// The type that a bare value has.
+#[must_use]
+pub fn type_of(value: &Datum) -> FieldType {
+    use crate::types::Collation;
+    match value {
+        Datum::Null => FieldType::null(),
+        Datum::Int(_) => FieldType::bigint(),
+        Datum::UInt(_) => FieldType::bigint_unsigned(),
+        Datum::Double(_) => FieldType::double(),
+        Datum::Decimal(d) => FieldType::decimal(d.precision(), d.scale()),
+        Datum::String(s) => FieldType::varchar(s.chars().count() as u32, Collation::DEFAULT),
+        Datum::Bytes(b) => FieldType::varchar(b.len() as u32, Collation::Binary),
+        Datum::Time(t) => FieldType::datetime(if t.micros() == 0 { 0 } else { 6 }),
+        Datum::Duration(d) => FieldType::time(if d.micros() == 0 { 0 } else { 6 }),
+    }
+}
+
+impl Call {
+    fn eval_value(&self, ctx: &EvalContext, input: &Input<'_>) -> Result<Value> {
+        let scope = Scope { ctx, call: self };
+        if let Some(lazy) = self.func.lazy {
+            return lazy(&scope, input);
+        }
+        let args = self.args.iter().map(|arg| arg.eval_value(ctx, input)).collect::<Result<Vec<Value>>>()?;
+        self.apply(ctx, &args, input.rows())
+    }
+
+    /// Applies the function to evaluated arguments.
+    pub fn apply(&self, ctx: &EvalContext, args: &[Value], rows: usize) -> Result<Value> {
+        let scope = Scope { ctx, call: self };
+        let all_scalar = args.iter().all(|arg| matches!(arg, Value::Scalar(_)));
+        if all_scalar && (rows == 1 || self.func.volatility < Volatility::Volatile) {
+            let values: Vec<Datum> = args.iter().filter_map(|arg| arg.as_scalar().cloned()).collect();
+            return self.call_scalar(&scope, &values).map(Value::Scalar);
+        }
+        if let Some(vector) = self.func.vector
+            && let Some(result) = vector(&scope, args, rows)
+        {
+            return result;
+        }
+        self.lift(&scope, args, rows)
+    }
+
+    fn call_scalar(&self, scope: &Scope<'_>, values: &[Datum]) -> Result<Datum> {
+        if self.func.null_in_null_out && values.iter().any(Datum::is_null) {
+            return Ok(Datum::Null);
+        }
+        let value = (self.func.scalar)(scope, values)?;
+        if size_of(&value) > LARGE_BYTES {
+            // Functions whose results are no longer than their arguments, or twice that, do not ask before.
+            scope.ctx.memory.has_room(size_of(&value))?;
+        }
+        Ok(value)
+    }
+
+    /// Calls the scalar function for every row.
+    fn lift(&self, scope: &Scope<'_>, args: &[Value], rows: usize) -> Result<Value> {
+        let readers: Vec<Rows<'_>> = args
+            .iter()
+            .zip(&self.args)
+            .map(|(value, arg)| match value {
+                Value::Scalar(value) => Rows::Scalar(value),
+                Value::Array(array) => Rows::Array(Reader::new(array, arg.field_type())),
+            })
+            .collect();
+        let mut values: Vec<Datum> = readers
+            .iter()
+            .map(|reader| if let Rows::Scalar(value) = reader { (*value).clone() } else { Datum::Null })
+            .collect();
+        let mut builder = ColumnBuilder::new(&self.field_type, rows);
+        let mut large = scope.ctx.memory.reserve();
+        for row in 0..rows {
+            if row % ROWS_BETWEEN_CHECKS == 0 {
+                scope.ctx.check_killed()?;
+            }
+            for (value, reader) in values.iter_mut().zip(&readers) {
+                if let Rows::Array(reader) = reader {
+                    *value = reader.get(row);
+                }
+            }
+            let value = self.call_scalar(scope, &values)?;
+            if size_of(&value) > LARGE_BYTES {
+                large.grow(size_of(&value))?;
+            }
+            builder.push(&value)?;
+        }
+        Ok(Value::Array(builder.finish()))
+    }
+}
+
+/// The truth of a value per row, as WHERE, AND, OR, NOT and IF see it.
+pub fn truth_of(
+    ctx: &EvalContext,
+    value: &Value,
+    field_type: &FieldType,
+    rows: usize,
+) -> Result<BooleanArray> {
+    let array = match value {
+        Value::Scalar(value) => {
+            let truth = convert::truth(ctx, value, field_type)?;
+            return Ok(match truth {
+                Some(truth) => BooleanArray::from(vec![truth; rows]),
+                None => BooleanArray::new_null(rows),
+            });
+        }
+        Value::Array(array) => array,
+    };
+    let nulls = array.nulls().cloned();
+    if let Some(ints) = array.as_any().downcast_ref::<Int64Array>() {
+        let bits = bits_of(ints.values(), |v| v != 0);
+        return Ok(BooleanArray::new(bits, nulls));
+    }
+    if let Some(ints) = array.as_any().downcast_ref::<UInt64Array>() {
+        let bits = bits_of(ints.values(), |v| v != 0);
+        return Ok(BooleanArray::new(bits, nulls));
+    }
+    if let Some(doubles) = array.as_any().downcast_ref::<Float64Array>() {
+        let bits = bits_of(doubles.values(), |v| v != 0.0);
+        return Ok(BooleanArray::new(bits, nulls));
+    }
+    let reader = Reader::new(array, field_type);
+    (0..rows).map(|row| convert::truth(ctx, &reader.get(row), field_type)).collect()
+}
+
+/// One bit for each value. Tests go to bytes first, which the compiler does several at a time; a product gathers eight of them.
+fn bits_of<T: Copy>(values: &[T], test: impl Fn(T) -> bool) -> BooleanBuffer {
+    let mut bytes = Vec::with_capacity(values.len().next_multiple_of(8));
+    bytes.extend(values.iter().map(|value| u8::from(test(*value))));
+    bytes.resize(values.len().next_multiple_of(8), 0);
+    let gather =
+        |eight: &[u8; 8]| (u64::from_le_bytes(*eight).wrapping_mul(0x0102_0408_1020_4080) >> 56) as u8;
+    let bits: Vec<u8> = bytes.as_chunks::<8>().0.iter().map(gather).collect();
+    BooleanBuffer::new(bits.into(), 0, values.len())
+}
+
+/// 1, 0 or NULL per row, of truths.
+#[must_use]
+pub fn ints_of(truths: &BooleanArray) -> ArrayRef {
+    let mut values = vec![0; truths.len()];
+    truths.values().set_indices().for_each(|row| values[row] = 1);
+    std::sync::Arc::new(Int64Array::new(values.into(), truths.nulls().cloned()))
+}

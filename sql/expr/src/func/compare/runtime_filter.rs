@@ -1,0 +1,224 @@
+//! What one side of a join has, told to whoever reads the other side: a set of keys that takes a few others for its own.
+//!
+//! A Bloom filter of 64-bit blocks: each key sets four bits of one of them, and there are 16 bits for a key, so that one foreign key in
+//! a hundred passes. Other processes test it, so hashes are the same on every machine. Source: Putze, Sanders, Singler, "Cache-,
+//! Hash- and Space-Efficient Bloom Filters" (WEA '07) §3.
+
+use std::sync::Arc;
+
+use arrow::array::{Array, ArrayRef, AsArray, Int64Array};
+use arrow::datatypes::{DataType, Decimal128Type, Int64Type, UInt64Type};
+
+use super::Bytes;
+use crate::array::repeat;
+use crate::error::Result;
+use crate::expr::eval::{Input, Value};
+use crate::expr::{Call, Expr, Function, Scope};
+use crate::types::{Collation, Datum, FieldType};
+
+const KEYS_PER_BLOCK: usize = 4;
+const BLOCK_BYTES: usize = size_of::<u64>();
+
+/// `in_key_set(key, set)`: whether the key may be in the set; NULL holds all keys. Not SQL's.
+pub static IN_KEY_SET: Function =
+    Function::with_nulls("in_key_set", scalar).vectorized(vector).lazily(in_place);
+
+/// Whether `key` may be in the set that `set` will be.
+#[must_use]
+pub fn is_in(key: Expr, set: Expr) -> Expr {
+    let (args, field_type) = (vec![key, set], FieldType::boolean());
+    Expr::Call(Box::new(Call { func: &IN_KEY_SET, args, field_type, collation: Collation::Binary }))
+}
+
+/// The type of a set.
+#[must_use]
+pub fn set_type() -> FieldType {
+    FieldType::varchar(u32::MAX, Collation::Binary)
+}
+
+/// Keys as they come.
+#[derive(Debug, Default)]
+pub struct KeySet {
+    hashes: Vec<u64>,
+}
+
+impl KeySet {
+    /// Whether keys of this type can be told apart by their bytes.
+    #[must_use]
+    pub fn holds(ty: &DataType) -> bool {
+        matches!(
+            ty,
+            DataType::Int64 | DataType::UInt64 | DataType::Decimal128(..) | DataType::Binary | DataType::Utf8
+        )
+    }
+
+    /// Adds what is not NULL.
+    pub fn add(&mut self, keys: &ArrayRef) {
+        let hashes = &mut self.hashes;
+        hashes.reserve(keys.len());
+        for_each_hash(keys, |_, hash| hashes.push(hash));
+    }
+
+    /// How many keys came.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.hashes.len()
+    }
+
+    /// Whether none came.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.hashes.is_empty()
+    }
+
+    /// Bytes that the keys take until the set is made.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.hashes.capacity() * size_of::<u64>()
+    }
+
+    /// The set.
+    #[must_use]
+    pub fn finish(self) -> Datum {
+        let mut blocks = vec![0u64; self.hashes.len().div_ceil(KEYS_PER_BLOCK).max(1)];
+        let count = blocks.len();
+        for hash in self.hashes {
+            blocks[block_of(hash, count)] |= bits_of(hash);
+        }
+        Datum::Bytes(blocks.iter().flat_map(|block| block.to_le_bytes()).collect())
+    }
+}
+
+fn block_of(hash: u64, blocks: usize) -> usize {
+    ((u128::from(hash) * blocks as u128) >> 64) as usize
+}
+
+/// Four bits by the lower end of the hash; the upper one chooses the block.
+fn bits_of(hash: u64) -> u64 {
+    1 << (hash & 63) | 1 << (hash >> 6 & 63) | 1 << (hash >> 12 & 63) | 1 << (hash >> 18 & 63)
+}
+
+/// Every bit of the input has a part in every bit of the output (the finalizer of SplitMix64).
+fn mixed(mut value: u64) -> u64 {
+    value = (value ^ (value >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
+    value = (value ^ (value >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
+    value ^ (value >> 31)
+}
+
+fn hash_of_bytes(bytes: &[u8]) -> u64 {
+    let mut hash = bytes.len() as u64;
+    for chunk in bytes.chunks(8) {
+        let mut word = [0; 8];
+        word[..chunk.len()].copy_from_slice(chunk);
+        hash = mixed(hash.rotate_left(5) ^ u64::from_le_bytes(word)).wrapping_add(0x9E37_79B9_7F4A_7C15);
+    }
+    mixed(hash)
+}
+
+/// Calls `visit` with the row and the hash of each key that is not NULL; `None` for types that [`KeySet::holds`] not.
+fn for_each_hash(keys: &ArrayRef, mut visit: impl FnMut(usize, u64)) -> Option<()> {
+    let nulls = keys.nulls();
+    let rows = (0..keys.len()).filter(|row| nulls.is_none_or(|nulls| nulls.is_valid(*row)));
+    match keys.data_type() {
+        DataType::Int64 => {
+            let values = keys.as_primitive::<Int64Type>().values();
+            rows.for_each(|row| visit(row, mixed(values[row] as u64)));
+        }
+        DataType::UInt64 => {
+            let values = keys.as_primitive::<UInt64Type>().values();
+            rows.for_each(|row| visit(row, mixed(values[row])));
+        }
+        DataType::Decimal128(..) => {
+            let values = keys.as_primitive::<Decimal128Type>().values();
+            rows.for_each(|row| visit(row, hash_of_bytes(&values[row].to_le_bytes())));
+        }
+        _ => {
+            let values = Bytes::of(keys)?;
+            rows.for_each(|row| visit(row, hash_of_bytes(values.get(row))));
+        }
+    }
+    Some(())
+}
+
+/// A set may have megabytes: it is read where it is, among the parameters.
+fn in_place(scope: &Scope<'_>, input: &Input<'_>) -> Result<Value> {
+    let Scope { ctx, call } = scope;
+    let key = call.args[0].eval_value(ctx, input)?;
+    if let (Value::Array(keys), Expr::Param { index, .. }) = (&key, &call.args[1])
+        && let Some(found) = ctx.params.get(*index).and_then(|set| test(keys, set, input.rows()))
+    {
+        return found;
+    }
+    call.apply(ctx, &[key, call.args[1].eval_value(ctx, input)?], input.rows())
+}
+
+fn vector(_: &Scope<'_>, args: &[Value], rows: usize) -> Option<Result<Value>> {
+    let (Value::Array(keys), Value::Scalar(set)) = (&args[0], &args[1]) else { return None };
+    test(keys, set, rows)
+}
+
+fn test(keys: &ArrayRef, set: &Datum, rows: usize) -> Option<Result<Value>> {
+    if set.is_null() {
+        return Some(Ok(Value::Scalar(Datum::bool(true))));
+    }
+    let (blocks, _) = set.as_bytes()?.as_chunks::<BLOCK_BYTES>();
+    let mut found = vec![0i64; rows];
+    for_each_hash(keys, |row, hash| {
+        let block = blocks.get(block_of(hash, blocks.len())).map_or(0, |block| u64::from_le_bytes(*block));
+        found[row] = i64::from(block & bits_of(hash) == bits_of(hash));
+    })?;
+    Some(Ok(Value::Array(Arc::new(Int64Array::from(found)))))
+}
+
+fn scalar(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+    let key = Value::Array(repeat(scope.arg_type(0), &args[0], 1)?);
+    let found = match vector(scope, &[key, Value::Scalar(args[1].clone())], 1) {
+        Some(Ok(Value::Array(found))) => found.as_primitive::<Int64Type>().value(0) != 0,
+        // Of what it cannot tell apart, all may be in it.
+        _ => true,
+    };
+    Ok(Datum::bool(found))
+}
+
+#[cfg(test)]
+mod tests {
+    use arrow::array::{BinaryArray, RecordBatch, UInt64Array};
+    use arrow::datatypes::{Field, Schema};
+
+    use super::*;
+    use crate::EvalContext;
+
+    /// How many of the keys pass the test of a set of others.
+    fn passing(set: ArrayRef, keys: ArrayRef, ty: FieldType) -> usize {
+        let mut known = KeySet::default();
+        known.add(&set);
+        let test = is_in(Expr::column(0, "k", ty), Expr::literal(known.finish(), set_type()));
+        let schema = Schema::new(vec![Field::new("k", keys.data_type().clone(), true)]);
+        let batch = RecordBatch::try_new(Arc::new(schema), vec![keys]).expect("a batch");
+        let found = test.eval_predicate(&EvalContext::default(), &batch).expect("a truth value");
+        found.iter().filter(|found| *found == Some(true)).count()
+    }
+
+    #[test]
+    fn its_own_keys_pass_and_few_others() {
+        let ints =
+            |range: std::ops::Range<i64>| -> ArrayRef { Arc::new(Int64Array::from_iter_values(range)) };
+        assert_eq!(passing(ints(0..5000), ints(0..5000), FieldType::bigint()), 5000);
+        let foreign = passing(ints(0..5000), ints(5000..105_000), FieldType::bigint());
+        assert!(foreign < 3000, "{foreign} of 100000");
+        let texts = |range: std::ops::Range<u64>| -> ArrayRef {
+            let text = |n: u64| format!("customer number {n}").into_bytes();
+            Arc::new(BinaryArray::from_iter_values(range.map(text)))
+        };
+        assert_eq!(passing(texts(0..999), texts(0..999), FieldType::varchar(40, Collation::Binary)), 999);
+        assert!(passing(texts(0..999), texts(1000..11_000), FieldType::varchar(40, Collation::Binary)) < 300);
+    }
+
+    #[test]
+    fn nothing_is_in_an_empty_set_and_null_in_none() {
+        let keys = || -> ArrayRef { Arc::new(UInt64Array::from(vec![Some(1), None, Some(u64::MAX)])) };
+        let none: ArrayRef = Arc::new(UInt64Array::from(Vec::<u64>::new()));
+        assert_eq!(passing(none, keys(), FieldType::bigint_unsigned()), 0);
+        assert_eq!(passing(keys(), keys(), FieldType::bigint_unsigned()), 2);
+    }
+}

@@ -1,0 +1,488 @@
+//! In which type a comparison takes place: MySQL's rules, and the conversions that follow from them.
+
+use std::sync::atomic::Ordering;
+
+use super::mirrored;
+use crate::context::EvalContext;
+use crate::convert;
+use crate::convert::assignment;
+use crate::error::{Error, Result};
+use crate::expr::Expr;
+use crate::func::coercion;
+use crate::func::registry;
+use crate::func::registry::Entry;
+use crate::types::field_type::{DECIMAL_PRECISION_MAX, Family, LENGTH_UNSPECIFIED};
+use crate::types::time::parse::{DateRules, parse_datetime, parse_duration};
+use crate::types::{Collation, Datum, Decimal, FieldType, MysqlType, Time};
+
+/// In which type two values are compared.
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum CompareAs {
+    Int,
+    Decimal,
+    Double,
+    String(Collation),
+    Time(u8),
+    Duration(u8),
+    Json,
+}
+
+fn is_hex_literal(expr: &Expr) -> bool {
+    matches!(expr, Expr::Literal { value: Datum::Bytes(_), field_type } if field_type.unsigned)
+}
+
+fn is_column(expr: &Expr) -> bool {
+    matches!(expr, Expr::Column { .. })
+}
+
+fn is_number(expr: &Expr) -> bool {
+    expr.field_type().is_numeric()
+}
+
+/// MySQL's rules for the type of a comparison of two values.
+fn compare_as(ctx: &EvalContext, a: &Expr, b: &Expr, name: &str) -> Result<CompareAs> {
+    let (fa, fb) = (a.field_type().family(), b.field_type().family());
+    let fsp = a.field_type().fsp().max(b.field_type().fsp());
+    let texts = |f: Family| matches!(f, Family::String | Family::Enum);
+    let pair = (fa, fb);
+    if fa == Family::Json || fb == Family::Json {
+        return Ok(CompareAs::Json);
+    }
+    if fa == Family::Null || fb == Family::Null {
+        let other = if fa == Family::Null { b } else { a };
+        return Ok(match other.field_type().family() {
+            Family::Decimal => CompareAs::Decimal,
+            Family::Double => CompareAs::Double,
+            Family::String => CompareAs::String(coercion::aggregate(ctx, &[other], name)?.collation),
+            Family::Time => CompareAs::Time(other.field_type().fsp()),
+            Family::Duration => CompareAs::Duration(other.field_type().fsp()),
+            _ => CompareAs::Int,
+        });
+    }
+    if (is_hex_literal(a) && is_number(b)) || (is_hex_literal(b) && is_number(a)) {
+        return Ok(CompareAs::Int);
+    }
+    Ok(match pair {
+        (Family::Enum, Family::Enum) if a.field_type().elems == b.field_type().elems => CompareAs::Int,
+        (x, y) if texts(x) && texts(y) => {
+            CompareAs::String(coercion::aggregate_to_compare(ctx, &[a, b], name)?)
+        }
+        (Family::Time, Family::Time | Family::Duration | Family::String | Family::Enum)
+        | (Family::Duration | Family::String | Family::Enum, Family::Time) => CompareAs::Time(fsp),
+        (Family::Duration, Family::Duration) => CompareAs::Duration(fsp),
+        // A constant text is read as TIME beside a column; any other stays a text.
+        (Family::Duration, Family::String | Family::Enum) if is_column(a) && may_be_duration(b) => {
+            CompareAs::Duration(fsp)
+        }
+        (Family::String | Family::Enum, Family::Duration) if is_column(b) && may_be_duration(a) => {
+            CompareAs::Duration(fsp)
+        }
+        (Family::Duration, Family::String | Family::Enum)
+        | (Family::String | Family::Enum, Family::Duration) => {
+            CompareAs::String(coercion::aggregate_to_compare(ctx, &[a, b], name)?)
+        }
+        (Family::Int | Family::Enum, Family::Int | Family::Enum) => CompareAs::Int,
+        (Family::Double | Family::String, _) | (_, Family::Double | Family::String) => CompareAs::Double,
+        (Family::Int | Family::Enum | Family::Decimal, Family::Int | Family::Enum | Family::Decimal) => {
+            CompareAs::Decimal
+        }
+        // A temporal and a number: by the temporal's number form.
+        _ => CompareAs::Double,
+    })
+}
+
+fn decimal_type(exprs: &[&Expr]) -> FieldType {
+    let scale = exprs.iter().map(|e| e.field_type().decimal_scale()).max().unwrap_or(0);
+    let whole =
+        |e: &&Expr| coercion::precision_of(e).saturating_sub(u32::from(e.field_type().decimal_scale()));
+    let whole = exprs.iter().map(whole).max().unwrap_or(0);
+    FieldType::decimal(whole + u32::from(scale), scale)
+}
+
+/// Is there no DECIMAL for both, one of them a constant? They are compared each with its own scale then.
+fn is_beyond_decimal(a: &Expr, b: &Expr) -> bool {
+    let scale = |e: &Expr| u32::from(e.field_type().decimal_scale());
+    let whole = |e: &Expr| coercion::precision_of(e).saturating_sub(scale(e));
+    let digits = whole(a).max(whole(b)) + scale(a).max(scale(b));
+    digits > DECIMAL_PRECISION_MAX && (a.columns().is_empty() || b.columns().is_empty())
+}
+
+/// As a DECIMAL of the value's own scale. A column is wrapped: no index knows the other side's scale.
+fn as_own_decimal(ctx: &EvalContext, expr: Expr) -> Expr {
+    let own = decimal_type(&[&expr]);
+    match &expr {
+        Expr::Column { .. } => registry::conversion(&crate::func::cast::CAST, expr, own),
+        _ => fold_constant(ctx, convert_to(ctx, expr, &CompareAs::Decimal, &own)),
+    }
+}
+
+/// What becomes of a constant text that is no date, beside a value that is one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum NoDate {
+    /// Error 1525: of a plain comparison.
+    Refused,
+    /// The zero date: of BETWEEN and of lists.
+    Zero,
+}
+
+/// A constant text beside a date, which must be one itself. Parameters are taken as they come.
+fn date_constant(ctx: &EvalContext, expr: Expr, with: &FieldType, otherwise: NoDate) -> Result<Expr> {
+    if !expr.field_type().is_string() || !with.is_temporal_with_date() || is_hex_literal(&expr) {
+        return Ok(expr);
+    }
+    let mut is_given = true;
+    expr.visit(&mut |part| {
+        is_given &= !matches!(part, Expr::Param { .. } | Expr::Column { .. });
+        is_given
+    });
+    let value = if is_given { expr.clone().fold(ctx, true) } else { return Ok(expr) };
+    let Expr::Literal { value, .. } = &value else { return Ok(expr) };
+    let rules = if otherwise == NoDate::Refused { DateRules::of(ctx.sql_mode) } else { DateRules::fuzzy() };
+    let Some(text) = value.as_str().filter(|text| parse_datetime(text, rules).is_none()) else {
+        return Ok(expr);
+    };
+    let kind = match with.tp {
+        MysqlType::Date => "DATE",
+        MysqlType::Timestamp => "TIMESTAMP",
+        _ => "DATETIME",
+    };
+    match otherwise {
+        NoDate::Refused => Err(Error::WrongLiteral { kind, value: text.to_string() }),
+        NoDate::Zero => Ok(Expr::literal(Datum::Time(Time(0)), FieldType::datetime(0))),
+    }
+}
+
+/// Is this a constant text that a TIME column can hold?
+fn may_be_duration(expr: &Expr) -> bool {
+    match expr {
+        Expr::Literal { value, .. } => value.as_str().is_none_or(|text| parse_duration(text).is_some()),
+        _ => expr.columns().is_empty(),
+    }
+}
+
+fn convert_to(ctx: &EvalContext, expr: Expr, to: &CompareAs, decimal: &FieldType) -> Expr {
+    if expr.field_type().family() == Family::Null {
+        return expr;
+    }
+    match to {
+        CompareAs::Int if is_hex_literal(&expr) => registry::cast(expr, FieldType::bigint_unsigned()),
+        // The number of an ENUM or SET is what its array holds.
+        CompareAs::Int => expr,
+        CompareAs::Json => crate::func::json::key(crate::func::json::as_json(expr)),
+        // One scale is enough: a difference in precision does not matter.
+        CompareAs::Decimal if is_decimal_of_scale(&expr, decimal) => expr,
+        CompareAs::Decimal => registry::cast(expr, decimal.clone()),
+        CompareAs::Double => registry::to_double(registry::to_number(expr)),
+        CompareAs::String(collation) => registry::to_string(ctx, expr, Some(*collation)),
+        CompareAs::Time(_) if expr.field_type().family() == Family::Time => expr,
+        CompareAs::Time(_) if expr.field_type().is_string() && !expr.columns().is_empty() => {
+            registry::conversion(&crate::func::cast::STORED_TEXT_TIME, expr, FieldType::datetime(6))
+        }
+        CompareAs::Time(fsp) => {
+            let fsp = if expr.field_type().is_string() { 6 } else { *fsp };
+            with_type(registry::to_fuzzy_time(expr), FieldType::datetime(fsp))
+        }
+        CompareAs::Duration(_) if expr.field_type().family() == Family::Duration => expr,
+        CompareAs::Duration(_) => registry::cast(expr, FieldType::time(6)),
+    }
+}
+
+fn is_decimal_of_scale(expr: &Expr, decimal: &FieldType) -> bool {
+    let from = expr.field_type();
+    from.family() == Family::Decimal
+        && from.decimals == decimal.decimals
+        && (from.flen <= 38) == (decimal.flen <= 38)
+}
+
+fn with_type(expr: Expr, field_type: FieldType) -> Expr {
+    match expr {
+        Expr::Call(mut call) => {
+            call.field_type = field_type;
+            Expr::Call(call)
+        }
+        other => other,
+    }
+}
+
+/// `n = '5'` and `n = 5.0` compare integers when the constant is one.
+fn literal_as_int(expr: Expr, other: &Expr) -> Expr {
+    if other.field_type().family() != Family::Int || matches!(other, Expr::Literal { .. }) {
+        return expr;
+    }
+    let Expr::Literal { value, .. } = &expr else { return expr };
+    let exact = match value {
+        Datum::String(s) => s.parse::<i64>().ok().filter(|v| v.unsigned_abs() < 1 << 53),
+        Datum::Decimal(d) if d.rescale(0) == *d => Some(d.to_i64()).filter(|(_, fits)| *fits).map(|(v, _)| v),
+        _ => None,
+    };
+    exact.map_or(expr, Expr::int)
+}
+
+/// The number that a constant is, exactly; `None` for an approximate one and for a text that is more than digits.
+fn exact_number(value: &Datum) -> Option<Decimal> {
+    match value {
+        Datum::Decimal(number) => Some(*number),
+        Datum::Double(number) if number.fract() == 0.0 && number.abs() < 9e15 => {
+            Some(Decimal::from(*number as i64))
+        }
+        Datum::String(text) => {
+            let text = text.trim();
+            let digits = text.trim_start_matches(['+', '-']);
+            let is_plain = digits.len() <= 76 && digits.bytes().all(|b| b.is_ascii_digit() || b == b'.');
+            Decimal::parse(text).filter(|_| is_plain)
+        }
+        _ => None,
+    }
+}
+
+/// The integer to compare integers with in place of an exact number, and how: one that lies between two integers, or beyond all,
+/// exchanges `<` and `<=`, `>` and `>=`. `None` where no integer says the same.
+fn int_bound(name: &'static str, number: &Decimal) -> Option<(&'static str, i128)> {
+    const MIN: i128 = i64::MIN as i128;
+    const MAX: i128 = u64::MAX as i128;
+    let floor = number.floor().rescale(0);
+    let whole = floor.unscaled_i128().unwrap_or(if number.is_negative() { i128::MIN } else { i128::MAX });
+    match name {
+        _ if floor == *number && (MIN..=MAX).contains(&whole) => Some((name, whole)),
+        "<" | "<=" if whole < MIN => Some(("<", MIN)),
+        ">" | ">=" if whole < MIN => Some((">=", MIN)),
+        "<" | "<=" => Some(("<=", whole.min(MAX))),
+        ">" | ">=" => Some((">", whole.min(MAX))),
+        _ => None,
+    }
+}
+
+/// A constant beside a column becomes the value of the column's type that it would be stored as, where nothing is lost by that: so it
+/// is compared exactly, and can be looked up in an index.
+fn stored_constant(
+    ctx: &EvalContext,
+    name: &'static str,
+    constant: Expr,
+    column: &FieldType,
+) -> (&'static str, Expr) {
+    let Expr::Literal { value, field_type: from } = &constant else { return (name, constant) };
+    let found = match column.family() {
+        Family::Int if column.tp == MysqlType::Year => {
+            let number = match value {
+                Datum::Int(number) => Some(*number),
+                other => exact_number(other).map(|number| number.to_i64().0),
+            };
+            // 0 is 0 and '0' is 2000, which nobody means here.
+            let year = number.filter(|number| *number > 0).and_then(|n| assignment::year_of_number(n, false));
+            year.map(|year| Expr::literal(Datum::UInt(year), FieldType::bigint_unsigned()))
+        }
+        Family::Int => {
+            if let Some((name, bound)) = exact_number(value).and_then(|number| int_bound(name, &number)) {
+                let bound = match i64::try_from(bound) {
+                    Ok(bound) => Expr::int(bound),
+                    Err(_) => Expr::literal(Datum::UInt(bound as u64), FieldType::bigint_unsigned()),
+                };
+                return (name, bound);
+            }
+            exact_number(value).map(decimal_literal)
+        }
+        Family::Decimal if from.is_string() => exact_number(value).map(decimal_literal),
+        Family::Time if from.is_numeric() => without_warning(ctx, |ctx| {
+            let time = convert::to_time(ctx, value, from, column.fsp(), DateRules::fuzzy())?;
+            Ok(time.map(|time| match column.tp {
+                MysqlType::Date => Expr::literal(Datum::Time(time.to_date()), FieldType::date()),
+                _ => Expr::literal(Datum::Time(time), FieldType::datetime(column.fsp())),
+            }))
+        }),
+        Family::Duration if from.is_numeric() => without_warning(ctx, |ctx| {
+            let duration = convert::to_duration(ctx, value, from, column.fsp())?;
+            Ok(duration.map(|value| Expr::literal(Datum::Duration(value), FieldType::time(column.fsp()))))
+        }),
+        _ => None,
+    };
+    (name, found.unwrap_or(constant))
+}
+
+/// A conversion that loses nothing; what was cut is compared as it came.
+fn without_warning(
+    ctx: &EvalContext,
+    convert: impl FnOnce(&EvalContext) -> Result<Option<Expr>>,
+) -> Option<Expr> {
+    let aside = ctx.for_folding();
+    let converted = convert(&aside).ok().flatten();
+    converted.filter(|_| aside.warnings.count() == 0)
+}
+
+fn decimal_literal(number: Decimal) -> Expr {
+    let field_type = FieldType::decimal(number.precision(), number.scale()).with_not_null(true);
+    Expr::literal(Datum::Decimal(number), field_type)
+}
+
+/// Temporal constants are parsed when the plan is made.
+fn fold_constant(ctx: &EvalContext, expr: Expr) -> Expr {
+    if expr.args().iter().all(|a| matches!(a, Expr::Literal { .. })) { expr.fold(ctx, false) } else { expr }
+}
+
+pub(crate) fn resolve_comparison(ctx: &EvalContext, entry: &'static Entry, args: Vec<Expr>) -> Result<Expr> {
+    let [a, b] = <[Expr; 2]>::try_from(args).map_err(|_| Error::WrongParamCount { function: "=".into() })?;
+    compare(ctx, entry.function.name, a, b, NoDate::Refused)
+}
+
+/// A parameter beside a column of numbers, when its value is a number in another form: the value itself, so that it is compared as the
+/// column's values are, and found in an index.
+fn embedded_param(ctx: &EvalContext, expr: Expr, column: &Expr) -> Expr {
+    let (Expr::Param { index, field_type }, Expr::Column { field_type: to, .. }) = (&expr, column) else {
+        return expr;
+    };
+    let other_form = matches!(field_type.family(), Family::String | Family::Double | Family::Decimal)
+        && matches!(to.family(), Family::Int | Family::Decimal)
+        && field_type.family() != to.family();
+    match ctx.params.get(*index) {
+        Some(value) if other_form && exact_number(value).is_some() => {
+            ctx.param_embedded.store(true, Ordering::Relaxed);
+            Expr::literal(value.clone(), field_type.clone())
+        }
+        _ => expr,
+    }
+}
+
+fn compare(ctx: &EvalContext, name: &'static str, a: Expr, b: Expr, no_date: NoDate) -> Result<Expr> {
+    let (a, b) = (embedded_param(ctx, a.clone(), &b), embedded_param(ctx, b, &a));
+    let (name, a, b) = match (&a, &b) {
+        (Expr::Column { field_type, .. }, Expr::Literal { .. }) => {
+            let (name, b) = stored_constant(ctx, name, b, field_type);
+            (name, a, b)
+        }
+        (Expr::Literal { .. }, Expr::Column { field_type, .. }) => {
+            let (name, a) = stored_constant(ctx, mirrored(name), a, field_type);
+            (mirrored(name), a, b)
+        }
+        _ => (name, literal_as_int(a.clone(), &b), literal_as_int(b, &a)),
+    };
+    let a = date_constant(ctx, a, b.field_type(), no_date)?;
+    let b = date_constant(ctx, b, a.field_type(), no_date)?;
+    let kind = compare_as(ctx, &a, &b, name)?;
+    let decimal = if kind == CompareAs::Decimal { decimal_type(&[&a, &b]) } else { FieldType::null() };
+    let collation = if let CompareAs::String(collation) = kind { collation } else { Collation::Binary };
+    let apart = kind == CompareAs::Decimal && is_beyond_decimal(&a, &b);
+    let convert = |e: Expr| match apart {
+        true => as_own_decimal(ctx, e),
+        false => fold_constant(ctx, convert_to(ctx, e, &kind, &decimal)),
+    };
+    let args = vec![convert(a), convert(b)];
+    let entry = registry::lookup(name).ok_or_else(|| Error::Internal(format!("no comparison {name}")))?;
+    Ok(entry.call(args, FieldType::boolean().with_not_null(name == "<=>"), collation))
+}
+
+/// One type for all that a list has.
+fn unify(ctx: &EvalContext, args: Vec<Expr>, name: &str) -> Result<(Vec<Expr>, Collation)> {
+    let first = args[0].clone();
+    if args.len() > 2 && args.iter().all(|arg| arg.field_type().has_charset()) {
+        coercion::aggregate_to_compare(ctx, &args.iter().collect::<Vec<_>>(), name)?;
+    }
+    let mut kind: Option<CompareAs> = None;
+    for arg in &args[1..] {
+        if arg.field_type().family() == Family::Null && args.len() > 2 {
+            continue;
+        }
+        let next = compare_as(ctx, &first, arg, name)?;
+        kind = Some(match (kind, next) {
+            (None, next) => next,
+            (Some(CompareAs::String(_)), CompareAs::String(_)) => {
+                let all: Vec<&Expr> = args.iter().collect();
+                CompareAs::String(coercion::aggregate_to_compare(ctx, &all, name)?)
+            }
+            (Some(a), b) if a == b => a,
+            (Some(CompareAs::Time(x)), CompareAs::Time(y)) => CompareAs::Time(x.max(y)),
+            (Some(CompareAs::Duration(x)), CompareAs::Duration(y)) => CompareAs::Duration(x.max(y)),
+            (Some(CompareAs::Int | CompareAs::Decimal), CompareAs::Int | CompareAs::Decimal) => {
+                CompareAs::Decimal
+            }
+            _ => CompareAs::Double,
+        });
+    }
+    let kind = kind.unwrap_or(CompareAs::Int);
+    let all: Vec<&Expr> = args.iter().filter(|a| a.field_type().family() != Family::Null).collect();
+    let decimal = decimal_type(&all);
+    let collation = if let CompareAs::String(collation) = kind { collation } else { Collation::Binary };
+    let args = args.into_iter().map(|e| fold_constant(ctx, convert_to(ctx, e, &kind, &decimal))).collect();
+    Ok((args, collation))
+}
+
+/// `x BETWEEN a AND b` is `x >= a AND x <= b`, each side in a type of its own; but where texts and numbers meet, all are numbers.
+pub(crate) fn resolve_between(ctx: &EvalContext, _: &'static Entry, args: Vec<Expr>) -> Result<Expr> {
+    let families: Vec<Family> = args.iter().map(|arg| arg.field_type().family()).collect();
+    let is_text = |family: &Family| matches!(family, Family::String | Family::Enum);
+    let is_number = |family: &Family| matches!(family, Family::Int | Family::Decimal | Family::Double);
+    let texts = families.iter().filter(|family| is_text(family)).count();
+    if texts == args.len() {
+        coercion::aggregate_to_compare(ctx, &args.iter().collect::<Vec<_>>(), "between")?;
+    }
+    let is_stored = is_column(&args[0]) && is_number(&families[0]);
+    let mixed = texts > 0 && families.iter().any(is_number) && !is_stored;
+    let as_number = mixed && families.iter().all(|family| is_text(family) || is_number(family));
+    let args: Vec<Expr> = match as_number {
+        true => args.into_iter().map(|arg| registry::to_double(registry::to_number(arg))).collect(),
+        false => args,
+    };
+    let [x, low, high] =
+        <[Expr; 3]>::try_from(args).map_err(|_| Error::WrongParamCount { function: "between".into() })?;
+    let from = compare(ctx, ">=", x.clone(), low, NoDate::Zero)?;
+    let to = compare(ctx, "<=", x, high, NoDate::Zero)?;
+    registry::resolve(ctx, "and", vec![from, to])
+}
+
+pub(crate) fn resolve_in(ctx: &EvalContext, entry: &'static Entry, args: Vec<Expr>) -> Result<Expr> {
+    let mut args = args;
+    if let [_, _] = args.as_slice() {
+        return resolve_comparison(ctx, registry::lookup("=").unwrap_or(entry), args);
+    }
+    let first = args[0].clone();
+    for arg in args.iter_mut().skip(1) {
+        let item = embedded_param(ctx, std::mem::replace(arg, Expr::null()), &first);
+        let item = match &first {
+            Expr::Column { field_type, .. } if field_type.tp != MysqlType::Year => {
+                stored_constant(ctx, "=", item, field_type).1
+            }
+            _ => literal_as_int(item, &first),
+        };
+        *arg = date_constant(ctx, item, first.field_type(), NoDate::Zero)?;
+    }
+    let as_int = |arg: &Expr| is_hex_literal(arg) && is_number(&first);
+    let family = |arg: &Expr| if as_int(arg) { Family::Int } else { arg.field_type().family() };
+    let families: Vec<Family> = args[1..].iter().map(family).filter(|f| *f != Family::Null).collect();
+    let mixed = families.windows(2).any(|w| w[0] != w[1])
+        && !args.iter().all(|a| is_number(a) || a.field_type().family() == Family::Null);
+    if mixed {
+        // Values of several kinds: each is compared in its own type.
+        let tests = args.drain(1..).map(|value| compare(ctx, "=", first.clone(), value, NoDate::Zero));
+        let tests = tests.collect::<Result<Vec<Expr>>>()?;
+        return registry::resolve(ctx, "or", tests);
+    }
+    let (args, collation) = unify(ctx, args, "in")?;
+    Ok(entry.call(args, FieldType::boolean(), collation))
+}
+
+/// GREATEST and LEAST: dates among them make dates of the others.
+pub(crate) fn resolve_extreme(ctx: &EvalContext, entry: &'static Entry, args: Vec<Expr>) -> Result<Expr> {
+    let families: Vec<Family> = args.iter().map(|arg| arg.field_type().family()).collect();
+    let fsp =
+        args.iter().map(|arg| if is_number(arg) { 0 } else { registry::fsp_of(arg) }).max().unwrap_or(0);
+    let numbers = |family: &Family| matches!(family, Family::Int | Family::Decimal | Family::Double);
+    let field_type = if families.contains(&Family::Time) {
+        let has_clock = args.iter().any(|arg| {
+            let tp = arg.field_type().tp;
+            matches!(tp, MysqlType::DateTime | MysqlType::Timestamp | MysqlType::Time)
+        });
+        if has_clock { FieldType::datetime(fsp) } else { FieldType::date() }
+    } else if families.contains(&Family::Duration) && families.iter().any(numbers) {
+        FieldType::varchar(LENGTH_UNSPECIFIED, ctx.connection_collation)
+    } else {
+        let refs: Vec<&Expr> = args.iter().collect();
+        coercion::common_type(ctx, &refs, entry.function.name)?.with_not_null(false)
+    };
+    let collation = field_type.collation;
+    let convert = |arg: Expr| match field_type.family() {
+        Family::Time if !arg.field_type().is_temporal() => {
+            with_type(registry::to_fuzzy_time(arg), field_type.clone())
+        }
+        _ => registry::cast(arg, field_type.clone()),
+    };
+    let args = args.into_iter().map(convert).collect();
+    Ok(entry.call(args, field_type, collation))
+}

@@ -1,0 +1,136 @@
+//! AES_ENCRYPT and AES_DECRYPT: `(text, key [, iv [, kdf [, salt [, info or iterations]]]])`.
+
+use crate::error::{Error, Result};
+use crate::expr::{Function, Scope, Volatility};
+use crate::func::registry::{Arg, Entry, Typing};
+use crate::func::string::{bytes, text};
+use crate::types::cipher::{self, BLOCK_BYTES, Chaining, CipherMode};
+use crate::types::field_type::LENGTH_UNSPECIFIED;
+use crate::types::{Collation, Datum, FieldType};
+
+const ARGS: &[Arg] = &[Arg::Str];
+/// The most bytes of what a key is derived with.
+const OPTION_BYTES_MAX: usize = 255;
+const ITERATIONS_DEFAULT: u32 = 1000;
+
+/// The mode is the session's, so no store can compute them.
+const fn cipher(name: &'static str, scalar: crate::expr::ScalarFn) -> Function {
+    Function::with_nulls(name, scalar).volatility(Volatility::Stable)
+}
+
+pub(crate) const ENTRIES: &[Entry] = &[
+    Entry::fixed(cipher("aes_encrypt", encrypt), 2, 6, ARGS, ret_encrypted),
+    Entry::fixed(cipher("aes_decrypt", decrypt), 2, 6, ARGS, ret_decrypted),
+];
+
+fn byte_length(t: &Typing<'_>) -> u32 {
+    let ty = t.args[0].field_type();
+    ty.flen.saturating_mul(ty.collation.charset().char_bytes_max())
+}
+
+fn ret_encrypted(t: &Typing<'_>) -> FieldType {
+    let block = BLOCK_BYTES as u32;
+    let length = match byte_length(t) {
+        LENGTH_UNSPECIFIED => LENGTH_UNSPECIFIED,
+        length if t.ctx.cipher_mode.pads() => (length / block + 1).saturating_mul(block),
+        length => length,
+    };
+    FieldType::varchar(length, Collation::Binary)
+}
+
+fn ret_decrypted(t: &Typing<'_>) -> FieldType {
+    FieldType::varchar(byte_length(t), Collation::Binary)
+}
+
+/// An argument in the bytes of its character set.
+pub(crate) fn raw(scope: &Scope<'_>, args: &[Datum], at: usize) -> Vec<u8> {
+    match &args[at] {
+        Datum::String(text) => scope.arg_type(at).collation.charset().encode(text).into_owned(),
+        other => bytes(other).to_vec(),
+    }
+}
+
+fn option(scope: &Scope<'_>, args: &[Datum], at: usize) -> Result<Vec<u8>> {
+    let Some(value) = args.get(at) else { return Ok(Vec::new()) };
+    let option = raw(scope, args, at);
+    if value.is_null() || option.len() > OPTION_BYTES_MAX {
+        let message = "KDF option size is invalid, please provide valid size < 256 bytes and not NULL";
+        return Err(Error::refused(3238, message));
+    }
+    Ok(option)
+}
+
+/// The key that the arguments give, from the second on.
+fn key(scope: &Scope<'_>, args: &[Datum], length: usize) -> Result<Vec<u8>> {
+    let key = raw(scope, args, 1);
+    if args.len() < 4 {
+        if key.len() > length {
+            let message = format!(
+                "AES key size should be {length} bytes length or secure KDF methods hkdf or pbkdf2_hmac should be used, please provide exact AES key size or use KDF methods for better security."
+            );
+            scope.ctx.warn(&Error::refused(3237, message));
+        }
+        return Ok(cipher::folded_key(&key, length));
+    }
+    let (method, salt, extra) = (option(scope, args, 3)?, option(scope, args, 4)?, option(scope, args, 5)?);
+    match &method[..] {
+        b"hkdf" => Ok(cipher::hkdf(&key, &salt, &extra, length)),
+        b"pbkdf2_hmac" => {
+            let iterations = match args.get(5) {
+                None => Some(ITERATIONS_DEFAULT),
+                Some(value) => text(value).trim().parse().ok().filter(|count| (1000..=65535).contains(count)),
+            };
+            let Some(iterations) = iterations else {
+                let message = "For KDF method pbkdf2_hmac iterations value less than 1000 or more than 65535 is not allowed due to security reasons. Please provide iterations >= 1000 and iterations < 65535";
+                return Err(Error::refused(3236, message));
+            };
+            Ok(cipher::pbkdf2(&key, &salt, iterations, length))
+        }
+        _ => {
+            let message = "KDF method name is not valid. Please use hkdf or pbkdf2_hmac method name";
+            Err(Error::refused(3235, message))
+        }
+    }
+}
+
+/// The initialization vector, which ECB has no use for.
+fn vector(scope: &Scope<'_>, args: &[Datum], mode: CipherMode) -> Result<[u8; BLOCK_BYTES]> {
+    let function = scope.call.func.name;
+    if mode.chaining == Chaining::Ecb {
+        if args.len() == 3 {
+            scope.ctx.warn(&Error::refused(1618, "<IV> option ignored"));
+        }
+        return Ok([0; BLOCK_BYTES]);
+    }
+    if args.len() < 3 {
+        return Err(Error::WrongParamCount { function: function.to_owned() });
+    }
+    let given = raw(scope, args, 2);
+    let vector = given.get(..BLOCK_BYTES).and_then(|vector| vector.try_into().ok());
+    vector.ok_or_else(|| {
+        let message = format!(
+            "The initialization vector supplied to {function} is too short. Must be at least {BLOCK_BYTES} bytes long"
+        );
+        Error::refused(1882, message)
+    })
+}
+
+fn encrypt(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+    let mode = scope.ctx.cipher_mode;
+    let vector = vector(scope, args, mode)?;
+    if args[..2].iter().any(Datum::is_null) {
+        return Ok(Datum::Null);
+    }
+    let key = key(scope, args, mode.key_bytes)?;
+    Ok(Datum::Bytes(cipher::encrypt(mode, &key, vector, &raw(scope, args, 0))))
+}
+
+fn decrypt(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+    let mode = scope.ctx.cipher_mode;
+    let vector = vector(scope, args, mode)?;
+    if args[..2].iter().any(Datum::is_null) {
+        return Ok(Datum::Null);
+    }
+    let key = key(scope, args, mode.key_bytes)?;
+    Ok(cipher::decrypt(mode, &key, vector, &raw(scope, args, 0)).into())
+}

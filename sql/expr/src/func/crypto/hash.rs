@@ -1,0 +1,293 @@
+//! Digests, checksums, UUIDs and network addresses.
+
+use std::net::{Ipv4Addr, Ipv6Addr};
+use std::str::FromStr;
+use std::sync::LazyLock;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use md5::{Digest, Md5};
+use sha1::Sha1;
+use sha2::{Sha224, Sha256, Sha384, Sha512};
+
+use crate::error::{Error, Result};
+use crate::expr::{Function, Scope, Volatility};
+use crate::func::registry::{Arg, Entry, ret};
+use crate::func::string::{bytes, int, text};
+use crate::types::Datum;
+
+pub(crate) const ENTRIES: &[Entry] = &[
+    Entry::fixed(Function::strict("md5", md5_hex), 1, 1, &[Arg::Str], ret::text),
+    Entry::fixed(Function::strict("sha1", sha1_hex), 1, 1, &[Arg::Str], ret::text),
+    Entry::fixed(Function::with_nulls("sha2", sha2_hex), 2, 2, &[Arg::Str, Arg::Int], ret::text),
+    Entry::fixed(Function::strict("crc32", crc32), 1, 1, &[Arg::Str], ret::uint),
+    Entry::fixed(
+        Function::strict("random_bytes", random_bytes).volatility(Volatility::Volatile),
+        1,
+        1,
+        &[Arg::Int],
+        ret::binary,
+    ),
+    Entry::fixed(
+        Function::strict("uuid", uuid_text).volatility(Volatility::Volatile),
+        0,
+        0,
+        &[],
+        ret::system_text,
+    ),
+    Entry::fixed(
+        Function::strict("uuid_short", uuid_short).volatility(Volatility::Volatile),
+        0,
+        0,
+        &[],
+        ret::uint,
+    ),
+    Entry::fixed(Function::strict("is_uuid", is_uuid), 1, 1, &[Arg::Str], ret::boolean),
+    Entry::fixed(Function::strict("uuid_to_bin", uuid_to_bin), 1, 2, &[Arg::Str, Arg::Int], ret::binary),
+    Entry::fixed(Function::strict("bin_to_uuid", bin_to_uuid), 1, 2, &[Arg::Str, Arg::Int], ret::text),
+    Entry::fixed(Function::strict("inet_aton", inet_aton), 1, 1, &[Arg::Str], ret::uint),
+    Entry::fixed(Function::strict("inet_ntoa", inet_ntoa), 1, 1, &[Arg::Int], ret::text),
+    Entry::fixed(Function::strict("inet6_aton", inet6_aton), 1, 1, &[Arg::Str], ret::binary),
+    Entry::fixed(Function::strict("inet6_ntoa", inet6_ntoa), 1, 1, &[Arg::Str], ret::text),
+    Entry::fixed(Function::strict("is_ipv4", is_ipv4), 1, 1, &[Arg::Str], ret::boolean),
+    Entry::fixed(Function::strict("is_ipv6", is_ipv6), 1, 1, &[Arg::Str], ret::boolean),
+    Entry::fixed(Function::with_nulls("is_ipv4_compat", is_ipv4_compat), 1, 1, &[Arg::Any], ret::boolean),
+    Entry::fixed(Function::with_nulls("is_ipv4_mapped", is_ipv4_mapped), 1, 1, &[Arg::Any], ret::boolean),
+];
+
+/// A string's bytes in its own character set.
+fn raw(scope: &Scope<'_>, args: &[Datum]) -> Vec<u8> {
+    match &args[0] {
+        Datum::String(s) => scope.arg_type(0).collation.charset().encode(s).into_owned(),
+        other => bytes(other).to_vec(),
+    }
+}
+
+fn md5_hex(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+    Ok(Datum::String(hex::encode(Md5::digest(raw(scope, args)))))
+}
+
+fn sha1_hex(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+    Ok(Datum::String(hex::encode(Sha1::digest(raw(scope, args)))))
+}
+
+fn sha2_hex(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+    if args[1].is_null() || ![0, 224, 256, 384, 512].contains(&int(&args[1])) {
+        scope.ctx.warn(&Error::WrongParametersToNative { function: "sha2" });
+        return Ok(Datum::Null);
+    }
+    if args[0].is_null() {
+        return Ok(Datum::Null);
+    }
+    let input = raw(scope, args);
+    Ok(Datum::String(match int(&args[1]) {
+        224 => hex::encode(Sha224::digest(input)),
+        384 => hex::encode(Sha384::digest(input)),
+        512 => hex::encode(Sha512::digest(input)),
+        _ => hex::encode(Sha256::digest(input)),
+    }))
+}
+
+fn crc32(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+    Ok(Datum::UInt(u64::from(crc32fast::hash(&raw(scope, args)))))
+}
+
+fn random_bytes(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+    let len = int(&args[0]);
+    if !(1..=1024).contains(&len) {
+        return Err(Error::refused(1690, "length value is out of range in 'random_bytes'"));
+    }
+    Ok(Datum::Bytes((0..len).map(|_| rand::random()).collect()))
+}
+
+fn uuid_text(_: &Scope<'_>, _: &[Datum]) -> Result<Datum> {
+    let node: [u8; 6] = rand::random();
+    Ok(Datum::String(uuid::Uuid::now_v1(&node).to_string()))
+}
+
+/// A byte of the server's own, the seconds since 1970 when it was first asked, and a counter of 24 bits that may run into them.
+fn uuid_short(_: &Scope<'_>, _: &[Datum]) -> Result<Datum> {
+    static NEXT: LazyLock<AtomicU64> = LazyLock::new(|| {
+        let started = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_secs());
+        let own: u8 = rand::random();
+        AtomicU64::new(u64::from(own) << 56 | (started & 0xFFFF_FFFF) << 24)
+    });
+    Ok(Datum::UInt(NEXT.fetch_add(1, Ordering::Relaxed)))
+}
+
+/// 32 hexadecimal digits, with dashes after the 8th, 12th, 16th and 20th or none, in braces or not.
+fn parse_uuid(text: &str) -> Option<uuid::Uuid> {
+    let bare = text.strip_prefix('{').map_or(Some(text), |rest| rest.strip_suffix('}'))?;
+    if bare.len() == 36 || (bare.len() == 32 && !text.starts_with('{')) {
+        uuid::Uuid::parse_str(bare).ok()
+    } else {
+        None
+    }
+}
+
+fn is_uuid(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+    Ok(Datum::Int(i64::from(parse_uuid(text(&args[0])).is_some())))
+}
+
+/// The swapped form puts the time's high parts first, so that UUIDs of version 1 sort by time.
+fn swapped(b: [u8; 16]) -> [u8; 16] {
+    [b[6], b[7], b[4], b[5], b[0], b[1], b[2], b[3], b[8], b[9], b[10], b[11], b[12], b[13], b[14], b[15]]
+}
+
+fn unswapped(b: [u8; 16]) -> [u8; 16] {
+    [b[4], b[5], b[6], b[7], b[2], b[3], b[0], b[1], b[8], b[9], b[10], b[11], b[12], b[13], b[14], b[15]]
+}
+
+fn is_swap(args: &[Datum]) -> bool {
+    args.get(1).is_some_and(|a| int(a) != 0)
+}
+
+fn uuid_to_bin(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+    let value = text(&args[0]);
+    let Some(parsed) = parse_uuid(value) else {
+        return Err(Error::WrongValueForFunction {
+            kind: "string",
+            value: value.to_string(),
+            function: "uuid_to_bin",
+        });
+    };
+    let raw = parsed.into_bytes();
+    Ok(Datum::Bytes(if is_swap(args) { swapped(raw) } else { raw }.to_vec()))
+}
+
+fn bin_to_uuid(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+    let Ok(raw) = <[u8; 16]>::try_from(bytes(&args[0])) else {
+        return Err(Error::WrongValueForFunction {
+            kind: "string",
+            value: String::from_utf8_lossy(bytes(&args[0])).into_owned(),
+            function: "bin_to_uuid",
+        });
+    };
+    let raw = if is_swap(args) { unswapped(raw) } else { raw };
+    Ok(Datum::String(uuid::Uuid::from_bytes(raw).to_string()))
+}
+
+/// NULL for what is no address, with a warning that shows the argument as it was written.
+pub(crate) fn bad_argument(scope: &Scope<'_>, kind: &'static str) -> Result<Datum> {
+    let arg = &scope.call.args[0];
+    let written = if arg.function_name() == Some("cast") { &arg.args()[0] } else { arg };
+    let function = scope.call.func.name;
+    scope.ctx.bad_value(Error::WrongValueForFunction { kind, value: written.to_string(), function })?;
+    Ok(Datum::Null)
+}
+
+/// `a.b.c.d`, or fewer parts of which the last fills the rest.
+fn inet_aton(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+    let parts: Option<Vec<u64>> = text(&args[0])
+        .split('.')
+        .map(|p| p.parse().ok().filter(|v| *v <= 255 && !p.starts_with('+')))
+        .collect();
+    Ok(match parts.as_deref() {
+        Some([a]) => Datum::UInt(*a),
+        Some([head @ .., last]) if head.len() <= 3 => {
+            let high = head.iter().enumerate().map(|(i, v)| v << (24 - 8 * i)).sum::<u64>();
+            Datum::UInt(high + last)
+        }
+        _ => bad_argument(scope, "string")?,
+    })
+}
+
+fn inet_ntoa(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+    match u32::try_from(int(&args[0])) {
+        Ok(address) => Ok(Datum::String(Ipv4Addr::from(address).to_string())),
+        Err(_) => bad_argument(scope, "integer"),
+    }
+}
+
+/// `a.b.c.d` of up to three digits each, leading zeros allowed.
+fn ipv4_of(text: &str) -> Option<[u8; 4]> {
+    let byte = |part: &str| {
+        let plain = (1..=3).contains(&part.len()) && part.bytes().all(|b| b.is_ascii_digit());
+        part.parse::<u8>().ok().filter(|_| plain)
+    };
+    let bytes: Vec<u8> = text.split('.').map(byte).collect::<Option<_>>()?;
+    bytes.try_into().ok()
+}
+
+fn inet6_aton(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+    let value = text(&args[0]);
+    if let Some(v4) = ipv4_of(value) {
+        return Ok(Datum::Bytes(v4.to_vec()));
+    }
+    ipv6_of(value).map_or_else(|| bad_argument(scope, "string"), |v6| Ok(Datum::Bytes(v6.octets().to_vec())))
+}
+
+fn ipv6_of(value: &str) -> Option<Ipv6Addr> {
+    // The last two groups may be written as an IPv4 address.
+    let groups = value.rsplit_once(':').and_then(|(head, last)| {
+        let [a, b, c, d] = ipv4_of(last)?;
+        Some(format!("{head}:{:x}:{:x}", u16::from_be_bytes([a, b]), u16::from_be_bytes([c, d])))
+    });
+    Ipv6Addr::from_str(groups.as_deref().unwrap_or(value)).ok()
+}
+
+fn inet6_ntoa(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+    let raw = bytes(&args[0]);
+    if !scope.arg_type(0).is_binary_string() {
+        return bad_argument(scope, "string");
+    }
+    if let Ok(v4) = <[u8; 4]>::try_from(raw) {
+        return Ok(Datum::String(Ipv4Addr::from(v4).to_string()));
+    }
+    let Ok(v6) = <[u8; 16]>::try_from(raw) else { return bad_argument(scope, "string") };
+    Ok(Datum::String(ipv6_text(Ipv6Addr::from(v6))))
+}
+
+/// The longest run of zero groups becomes `::`, one group, too; addresses that hold an IPv4 one end in it.
+fn ipv6_text(address: Ipv6Addr) -> String {
+    let groups = address.segments();
+    let (mut best, mut run) = (0..0, 0..0);
+    for (place, group) in groups.iter().enumerate() {
+        run = if *group != 0 { place + 1..place + 1 } else { run.start..place + 1 };
+        if run.len() > best.len() {
+            best = run.clone();
+        }
+    }
+    let holds_v4 = best.start == 0 && (best.len() == 6 || (best.len() == 5 && groups[5] == 0xFFFF));
+    let write = |groups: &[u16]| groups.iter().map(|g| format!("{g:x}")).collect::<Vec<_>>().join(":");
+    if holds_v4 {
+        let [.., a, b, c, d] = address.octets();
+        let prefix = if best.len() == 5 { "::ffff:" } else { "::" };
+        return format!("{prefix}{}", Ipv4Addr::new(a, b, c, d));
+    }
+    if best.is_empty() {
+        return write(&groups);
+    }
+    format!("{}::{}", write(&groups[..best.start]), write(&groups[best.end..]))
+}
+
+fn is_ipv4(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+    Ok(Datum::Int(i64::from(ipv4_of(text(&args[0])).is_some())))
+}
+
+fn is_ipv6(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+    Ok(Datum::Int(i64::from(ipv6_of(text(&args[0])).is_some())))
+}
+
+/// An IPv4 address in the last bytes of an IPv6 one, behind `prefix`.
+fn holds_ipv4(scope: &Scope<'_>, args: &[Datum], prefix: [u8; 12]) -> Result<Datum> {
+    if args[0].is_null() {
+        return Ok(Datum::Null);
+    }
+    let address = bytes(&args[0]);
+    let is_address = scope.arg_type(0).is_binary_string() && address.len() == 16;
+    Ok(Datum::bool(is_address && address.starts_with(&prefix)))
+}
+
+fn is_ipv4_compat(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+    // `::` and `::1` are addresses of their own.
+    let is_own = bytes(&args[0]).get(12..).is_some_and(|last| last[..3] == [0; 3] && last[3] < 2);
+    Ok(match holds_ipv4(scope, args, [0; 12])? {
+        Datum::Int(1) if is_own => Datum::Int(0),
+        other => other,
+    })
+}
+
+fn is_ipv4_mapped(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+    holds_ipv4(scope, args, [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0xFF, 0xFF])
+}

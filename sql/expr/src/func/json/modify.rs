@@ -1,0 +1,225 @@
+//! JSON functions that make a changed document of one: each looks at the paths one after the other, in the document as it is by then.
+
+use super::{json_error, null_after, part, plain_path, ret_json, stored, tree};
+use crate::error::{Error, Result};
+use crate::expr::{Function, ScalarFn, Scope};
+use crate::func::registry::{Arg, Entry, MANY};
+use crate::types::Datum;
+use crate::types::json::{Index, Json, Leg, name_order};
+
+const fn changes(name: &'static str, scalar: ScalarFn) -> Function {
+    Function::with_nulls(name, scalar)
+}
+
+pub(crate) const ENTRIES: &[Entry] = &[
+    Entry::fixed(changes("json_set", set), 3, MANY, &[Arg::Any], ret_json),
+    Entry::fixed(changes("json_insert", insert), 3, MANY, &[Arg::Any], ret_json),
+    Entry::fixed(changes("json_replace", replace), 3, MANY, &[Arg::Any], ret_json),
+    Entry::fixed(changes("json_remove", remove), 2, MANY, &[Arg::Any], ret_json),
+    Entry::fixed(changes("json_array_append", append), 3, MANY, &[Arg::Any], ret_json),
+    Entry::fixed(changes("json_array_insert", insert_cell), 3, MANY, &[Arg::Any], ret_json),
+    Entry::fixed(changes("json_merge_preserve", merge_preserve), 2, MANY, &[Arg::Any], ret_json),
+    Entry::fixed(changes("json_merge_patch", merge_patch), 2, MANY, &[Arg::Any], ret_json),
+];
+
+/// What a path without wildcards means; what is no array is taken for one of its own value.
+fn find<'j>(value: &'j mut Json, legs: &[Leg]) -> Option<&'j mut Json> {
+    let Some((leg, rest)) = legs.split_first() else { return Some(value) };
+    let next = match (leg, value) {
+        (Leg::Member(name), Json::Object(members)) => {
+            members.iter_mut().find(|(known, _)| known == name).map(|(_, value)| value)
+        }
+        (Leg::Cell(index), Json::Array(elements)) => {
+            let place = index.place(elements.len())?;
+            elements.get_mut(place)
+        }
+        (Leg::Cell(index), scalar) => (index.place(1) == Some(0)).then_some(scalar),
+        _ => None,
+    };
+    find(next?, rest)
+}
+
+fn set_member(members: &mut Vec<(String, Json)>, name: &str, value: Json) {
+    match members.binary_search_by(|(known, _)| name_order(known, name)) {
+        Ok(place) => members[place].1 = value,
+        Err(place) => members.insert(place, (name.to_owned(), value)),
+    }
+}
+
+/// Adds a value where a path's parent is there and has no such member or cell yet.
+fn add(document: &mut Json, legs: &[Leg], value: Json) {
+    let Some((last, parents)) = legs.split_last() else { return };
+    let Some(parent) = find(document, parents) else { return };
+    match (last, parent) {
+        (Leg::Member(name), Json::Object(members)) => set_member(members, name, value),
+        (Leg::Cell(index), Json::Array(elements)) => match index {
+            Index::FromStart(_) => elements.push(value),
+            Index::FromEnd(_) => elements.insert(0, value),
+        },
+        (Leg::Cell(index), scalar) => {
+            let old = std::mem::replace(scalar, Json::Null);
+            *scalar = Json::Array(match index {
+                Index::FromStart(_) => vec![old, value],
+                Index::FromEnd(_) => vec![value, old],
+            });
+        }
+        _ => {}
+    }
+}
+
+/// Goes through pairs of a path and a value.
+fn each_pair(
+    scope: &Scope<'_>,
+    args: &[Datum],
+    mut change: impl FnMut(&mut Json, &[Leg], Json) -> Result<()>,
+) -> Result<Datum> {
+    if args.len().is_multiple_of(2) {
+        return Err(Error::WrongParamCount { function: scope.call.func.name.to_owned() });
+    }
+    if args[0].is_null() || args.iter().skip(1).step_by(2).any(Datum::is_null) {
+        return null_after(scope, args, 1);
+    }
+    let mut document = tree(scope, args, 0)?;
+    for at in (1..args.len()).step_by(2) {
+        change(&mut document, &plain_path(&args[at])?.0, part(scope, args, at + 1))?;
+    }
+    Ok(stored(&document))
+}
+
+fn set(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+    each_pair(scope, args, |document, legs, value| {
+        match find(document, legs) {
+            Some(found) => *found = value,
+            None => add(document, legs, value),
+        }
+        Ok(())
+    })
+}
+
+fn insert(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+    each_pair(scope, args, |document, legs, value| {
+        if find(document, legs).is_none() {
+            add(document, legs, value);
+        }
+        Ok(())
+    })
+}
+
+fn replace(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+    each_pair(scope, args, |document, legs, value| {
+        if let Some(found) = find(document, legs) {
+            *found = value;
+        }
+        Ok(())
+    })
+}
+
+fn append(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+    each_pair(scope, args, |document, legs, value| {
+        match find(document, legs) {
+            Some(Json::Array(elements)) => elements.push(value),
+            Some(other) => {
+                let old = std::mem::replace(other, Json::Null);
+                *other = Json::Array(vec![old, value]);
+            }
+            None => {}
+        }
+        Ok(())
+    })
+}
+
+/// JSON_ARRAY_INSERT(): the cells behind move.
+fn insert_cell(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+    each_pair(scope, args, |document, legs, value| {
+        let Some((Leg::Cell(index), parents)) = legs.split_last() else {
+            return Err(json_error(3165, "A path expression is not a path to a cell in an array."));
+        };
+        if let Some(Json::Array(elements)) = find(document, parents) {
+            let place = index.place(elements.len()).unwrap_or(0).min(elements.len());
+            elements.insert(place, value);
+        }
+        Ok(())
+    })
+}
+
+fn remove(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+    if args.iter().any(Datum::is_null) {
+        return null_after(scope, args, 1);
+    }
+    let mut document = tree(scope, args, 0)?;
+    for value in &args[1..] {
+        let path = plain_path(value)?;
+        let Some((last, parents)) = path.0.split_last() else {
+            return Err(json_error(3153, "The path expression '$' is not allowed in this context."));
+        };
+        match (last, find(&mut document, parents)) {
+            (Leg::Member(name), Some(Json::Object(members))) => members.retain(|(known, _)| known != name),
+            (Leg::Cell(index), Some(Json::Array(elements))) => {
+                if let Some(place) = index.place(elements.len()).filter(|place| *place < elements.len()) {
+                    elements.remove(place);
+                }
+            }
+            _ => {}
+        }
+    }
+    Ok(stored(&document))
+}
+
+fn merged(scope: &Scope<'_>, args: &[Datum], merge: fn(Json, Json) -> Json) -> Result<Datum> {
+    if args.iter().any(Datum::is_null) {
+        return Ok(Datum::Null);
+    }
+    let mut document = tree(scope, args, 0)?;
+    for at in 1..args.len() {
+        document = merge(document, tree(scope, args, at)?);
+    }
+    Ok(stored(&document))
+}
+
+fn merge_preserve(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+    merged(scope, args, preserve)
+}
+
+fn merge_patch(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+    merged(scope, args, patch)
+}
+
+/// Members of one name are merged, everything else becomes an array.
+fn preserve(a: Json, b: Json) -> Json {
+    match (a, b) {
+        (Json::Object(mut members), Json::Object(others)) => {
+            for (name, value) in others {
+                match members.iter_mut().find(|(known, _)| *known == name) {
+                    Some((_, old)) => *old = preserve(std::mem::replace(old, Json::Null), value),
+                    None => set_member(&mut members, &name, value),
+                }
+            }
+            Json::Object(members)
+        }
+        (a, b) => {
+            let elements = |value| match value {
+                Json::Array(elements) => elements,
+                other => vec![other],
+            };
+            let mut all = elements(a);
+            all.extend(elements(b));
+            Json::Array(all)
+        }
+    }
+}
+
+/// RFC 7396: null removes a member.
+fn patch(target: Json, with: Json) -> Json {
+    let Json::Object(changes) = with else { return with };
+    let mut members = match target {
+        Json::Object(members) => members,
+        _ => Vec::new(),
+    };
+    for (name, value) in changes {
+        let old = members.iter().position(|(known, _)| *known == name).map(|place| members.remove(place).1);
+        if value != Json::Null {
+            set_member(&mut members, &name, patch(old.unwrap_or(Json::Null), value));
+        }
+    }
+    Json::Object(members)
+}

@@ -1,0 +1,171 @@
+//! JSON_VALUE: a scalar of a document as a value of a type.
+
+use crate::context::EvalContext;
+use crate::convert;
+use crate::convert::assignment::year_of_number;
+use crate::error::{Error, Result};
+use crate::expr::{Expr, Function, Scope};
+use crate::func::json;
+use crate::func::registry::Entry;
+use crate::types::field_type::Family;
+use crate::types::json::{Json, View, scalar};
+use crate::types::time::parse;
+use crate::types::time::parse::DateRules;
+use crate::types::{Collation, Datum, FieldType, MysqlType};
+
+/// What there is instead of a value.
+pub enum Returning {
+    Null,
+    Error,
+    Default(Datum),
+}
+
+pub(crate) const ENTRIES: &[Entry] =
+    &[Entry::custom(Function::with_nulls("json_value", value), 6, 6, unresolvable)];
+
+fn unresolvable(_: &EvalContext, entry: &'static Entry, _: Vec<Expr>) -> Result<Expr> {
+    Err(Error::WrongParamCount { function: entry.function.name.to_owned() })
+}
+
+/// The call. Its arguments are the document, the path, and for "empty" and "error" whether that is one and the value otherwise.
+#[must_use]
+pub fn call(document: Expr, path: &str, ty: FieldType, on_empty: Returning, on_error: Returning) -> Expr {
+    let mut args = vec![document, Expr::string(path, Collation::Utf8mb4Bin)];
+    for what in [on_empty, on_error] {
+        args.push(Expr::bool(matches!(what, Returning::Error)));
+        args.push(match what {
+            Returning::Default(value) => Expr::literal(value, ty.clone()),
+            _ => Expr::literal(Datum::Null, ty.clone()),
+        });
+    }
+    let collation = ty.collation;
+    ENTRIES[0].call(args, ty, collation)
+}
+
+fn value(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+    if args[0].is_null() {
+        return Ok(Datum::Null);
+    }
+    let otherwise = |at: usize, error: Error| match &args[at] {
+        Datum::Int(0) => Ok(args[at + 1].clone()),
+        _ => Err(error),
+    };
+    let document = match json::document(scope, args, 0) {
+        Ok(document) => document,
+        Err(error @ Error::InvalidJson { .. }) if args[4] == Datum::Int(0) => {
+            scope.ctx.warn(&error);
+            return Ok(args[5].clone());
+        }
+        Err(error) => return Err(error),
+    };
+    let found = json::path(&args[1])?.find(View::new(&document));
+    let value = match found.as_slice() {
+        [] => {
+            let message = "No value was found by 'json_value' on the specified path.".to_owned();
+            return otherwise(2, Error::Json { code: 3966, message });
+        }
+        [one] => one.to_tree(),
+        many => Json::Array(many.iter().map(|value| value.to_tree()).collect()),
+    };
+    if value == Json::Null {
+        return Ok(Datum::Null);
+    }
+    match converted(scope, &value) {
+        Some(value) => Ok(value),
+        None => {
+            otherwise(4, Error::DataOutOfRange { kind: kind(scope.ret()), expr: "json_value".to_owned() })
+        }
+    }
+}
+
+/// The type's name in error 1690.
+fn kind(ty: &FieldType) -> &'static str {
+    match ty.tp {
+        MysqlType::Year => "YEAR",
+        MysqlType::Date => "DATE",
+        MysqlType::Float => "FLOAT",
+        _ => match ty.family() {
+            Family::Int if ty.unsigned => "UNSIGNED",
+            Family::Int => "SIGNED",
+            Family::Decimal => "DECIMAL",
+            Family::Double => "DOUBLE",
+            Family::Time => "DATETIME",
+            Family::Duration => "TIME",
+            _ => "STRING",
+        },
+    }
+}
+
+fn converted(scope: &Scope<'_>, value: &Json) -> Option<Datum> {
+    let (ctx, to) = (scope.ctx, scope.ret());
+    match to.family() {
+        Family::Json => Some(Datum::Bytes(value.to_bytes())),
+        Family::Int if to.tp == MysqlType::Year => match scalar::to_integer(value)? {
+            Datum::Int(year) if year == 0 || year > 99 => year_of_number(year, false).map(Datum::UInt),
+            _ => None,
+        },
+        Family::Int => match scalar::to_integer(value)? {
+            Datum::Int(value) if to.unsigned => u64::try_from(value).ok().map(Datum::UInt),
+            Datum::UInt(_) if !to.unsigned => None,
+            value => Some(value),
+        },
+        Family::Decimal => {
+            let value = scalar::to_decimal(value)?.rescale(to.decimals);
+            value.fits(to.flen).then_some(Datum::Decimal(value))
+        }
+        Family::Double => {
+            let value = scalar::to_double(value)?;
+            let value = if to.tp == MysqlType::Float { f64::from(value as f32) } else { value };
+            value.is_finite().then_some(Datum::Double(value))
+        }
+        Family::Time | Family::Duration => temporal(ctx, value, to),
+        _ => {
+            let text = value.to_unquoted();
+            let fits = match to.is_binary_string() {
+                true => text.len() as u64 <= u64::from(to.flen),
+                false => text.chars().count() as u64 <= u64::from(to.flen),
+            };
+            let text =
+                if to.is_binary_string() { Datum::Bytes(text.into_bytes()) } else { Datum::String(text) };
+            fits.then_some(text)
+        }
+    }
+}
+
+/// Dates and times, and texts that are one. A text must say what the type wants: a date alone is no DATETIME, a number no TIME.
+fn temporal(ctx: &EvalContext, value: &Json, to: &FieldType) -> Option<Datum> {
+    let (value, from) = match value {
+        Json::Date(value) => (Datum::Time(*value), FieldType::date()),
+        Json::DateTime(value) => (Datum::Time(*value), FieldType::datetime(6)),
+        Json::Time(value) => (Datum::Duration(*value), FieldType::time(6)),
+        Json::String(text) => {
+            let is_date =
+                parse::parse_datetime(text, DateRules::of(ctx.sql_mode)).is_some_and(|p| !p.truncated);
+            let is_value = match to.tp {
+                MysqlType::Date => is_date,
+                MysqlType::Time => {
+                    text.contains(':') && parse::parse_duration(text).is_some_and(|parsed| !parsed.truncated)
+                }
+                _ => is_date && text.trim().contains([' ', 'T']),
+            };
+            let from = FieldType::varchar(text.len() as u32, Collation::Utf8mb4Bin);
+            (is_value.then(|| Datum::String(text.clone()))?, from)
+        }
+        _ => return None,
+    };
+    match (from.family(), to.family()) {
+        (Family::Duration, Family::Time) | (Family::Time, Family::Duration) => None,
+        _ => {
+            // More digits are cut, not rounded.
+            let exact = FieldType { decimals: 6, ..to.clone() };
+            let value =
+                convert::cast(ctx, &value, &from, if to.tp == MysqlType::Date { to } else { &exact }).ok()?;
+            Some(match value {
+                Datum::Time(time) if to.tp != MysqlType::Date => Datum::Time(time.truncate(to.fsp())),
+                Datum::Duration(time) => Datum::Duration(time.truncate(to.fsp())),
+                Datum::Null => return None,
+                other => other,
+            })
+        }
+    }
+}

@@ -1,0 +1,152 @@
+//! The bracket expressions of [`super::syntax`]: ranges, POSIX classes, sets within sets and what they have in common.
+//!
+//! PCRE2 has no sets of sets: they become alternatives and look-aheads, each matching one character.
+
+use super::syntax::{DEPTH_MAX, Refusal, Translation, push_literal};
+use crate::error::Result;
+
+/// A union: what one pair of brackets can say, and what cannot be said within it.
+#[derive(Default)]
+struct Union {
+    plain: String,
+    others: Vec<String>,
+}
+
+impl Union {
+    fn pattern(self) -> String {
+        let mut parts = self.others;
+        if !self.plain.is_empty() {
+            parts.insert(0, format!("[{}]", self.plain));
+        }
+        match parts.len() {
+            // Nothing is in it.
+            0 => "(?!)".to_string(),
+            1 => parts.swap_remove(0),
+            _ => format!("(?:{})", parts.join("|")),
+        }
+    }
+}
+
+/// How a union is combined with those before it.
+#[derive(Clone, Copy)]
+enum Operator {
+    And,
+    Minus,
+}
+
+impl Translation {
+    /// A bracket expression, behind its `[`.
+    pub(crate) fn set(&mut self, depth: usize) -> Result<String> {
+        if depth >= DEPTH_MAX {
+            return Err(Refusal::TooBig.into());
+        }
+        let negated = self.takes("^");
+        let mut before: Option<(String, Operator)> = None;
+        let mut union = Union::default();
+        // The single character before, from which a range may begin.
+        let mut from: Option<char> = None;
+        let mut first = true;
+        loop {
+            let c = self.take().ok_or(Refusal::UnclosedBracket)?;
+            let mut single = None;
+            match c {
+                ']' if !first => break,
+                '[' if self.peek() == Some(':') && self.closes_posix() => {
+                    let class = self.posix_class()?;
+                    union.others.push(class);
+                }
+                '[' => {
+                    let inner = self.set(depth + 1)?;
+                    union.others.push(inner);
+                }
+                '&' | '-' if !first && self.peek() == Some(c) => {
+                    self.at += 1;
+                    let whole = combined(before.take(), std::mem::take(&mut union).pattern());
+                    before = Some((whole, if c == '&' { Operator::And } else { Operator::Minus }));
+                }
+                '-' if from.is_some() && !matches!(self.peek(), None | Some(']' | '[')) => {
+                    self.range(from, &mut union.plain)?;
+                }
+                '\\' => {
+                    let c = self.take().ok_or(Refusal::BadEscape)?;
+                    match self.class_escape(c)? {
+                        Some(class) => union.plain.push_str(&class),
+                        None => single = Some(self.escaped_char(c)?),
+                    }
+                }
+                c => single = Some(c),
+            }
+            if let Some(c) = single {
+                push_literal(&mut union.plain, c);
+            }
+            (from, first) = (single, false);
+        }
+        if negated && before.is_none() && union.others.is_empty() {
+            return Ok(format!("[^{}]", union.plain));
+        }
+        let whole = combined(before, union.pattern());
+        Ok(if negated { format!("(?:(?!{whole})(?s:.))") } else { whole })
+    }
+
+    fn closes_posix(&self) -> bool {
+        self.chars[self.at..].windows(2).any(|two| two == [':', ']'])
+    }
+
+    /// The end of a range, behind its `-`; or a plain `-`, where a class follows.
+    fn range(&mut self, from: Option<char>, out: &mut String) -> Result<()> {
+        let c = self.take().ok_or(Refusal::UnclosedBracket)?;
+        let to = match c {
+            '\\' => {
+                let c = self.take().ok_or(Refusal::BadEscape)?;
+                if let Some(class) = self.class_escape(c)? {
+                    out.push_str(&format!("\\-{class}"));
+                    return Ok(());
+                }
+                self.escaped_char(c)?
+            }
+            c => c,
+        };
+        if from.is_some_and(|from| from > to) {
+            return Err(Refusal::BadRange.into());
+        }
+        out.push('-');
+        push_literal(out, to);
+        Ok(())
+    }
+
+    /// `[:name:]`, behind its `[`.
+    fn posix_class(&mut self) -> Result<String> {
+        let rest: String = self.chars[self.at + 1..].iter().collect();
+        let name = rest.split(":]").next().unwrap_or_default();
+        self.at += 1 + name.chars().count() + 2;
+        let (negated, name) = name.strip_prefix('^').map_or((false, name), |name| (true, name));
+        let class = match name.to_ascii_lowercase().as_str() {
+            "alpha" => r"\p{L}\p{Nl}",
+            "digit" => r"\p{Nd}",
+            "alnum" => r"\p{L}\p{Nl}\p{Nd}",
+            "upper" => r"\p{Lu}",
+            "lower" => r"\p{Ll}",
+            "space" => r"\s",
+            "blank" => r"\h",
+            "punct" => r"\p{P}",
+            "cntrl" => r"\p{Cc}",
+            "xdigit" => r"\p{Nd}a-fA-F",
+            "word" => r"\w",
+            "ascii" => r"\x00-\x7F",
+            "graph" if negated => return Ok(r"[\s\p{Cc}\p{Cn}]".to_string()),
+            "graph" => return Ok(r"[^\s\p{Cc}\p{Cn}]".to_string()),
+            "print" if negated => return Ok(r"[\p{Cc}\p{Cn}\p{Zl}\p{Zp}]".to_string()),
+            "print" => return Ok(r"[^\p{Cc}\p{Cn}\p{Zl}\p{Zp}]".to_string()),
+            _ => return Err(Refusal::IllegalArgument.into()),
+        };
+        Ok(if negated { format!("[^{class}]") } else { format!("[{class}]") })
+    }
+}
+
+fn combined(before: Option<(String, Operator)>, next: String) -> String {
+    match before {
+        None => next,
+        Some((before, Operator::And)) => format!("(?:(?={next}){before})"),
+        Some((before, Operator::Minus)) => format!("(?:(?!{next}){before})"),
+    }
+}

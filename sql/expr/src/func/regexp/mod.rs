@@ -1,0 +1,289 @@
+//! Regular expressions: [`self::syntax`] reads the patterns, PCRE2 carries them out, within limits of time and memory.
+
+pub(crate) mod class;
+pub(crate) mod syntax;
+
+use std::cell::RefCell;
+use std::sync::Arc;
+
+use pcre2::bytes::{CaptureLocations, Regex, RegexBuilder};
+
+use self::syntax::{Options, Refusal, translate};
+use super::registry::{Arg, Entry, ret};
+use super::string::{int, text};
+use crate::error::{Error, Result};
+use crate::expr::{Function, Scope};
+use crate::types::Datum;
+
+pub(super) const ENTRIES: &[Entry] = &[
+    Entry::fixed(Function::strict("regexp", like), 2, 2, &[Arg::Str], ret::boolean),
+    Entry::fixed(Function::strict("regexp_like", like), 2, 3, &[Arg::Str], ret::boolean),
+    Entry::fixed(
+        Function::strict("regexp_instr", instr),
+        2,
+        6,
+        &[Arg::Str, Arg::Str, Arg::Int, Arg::Int, Arg::Int, Arg::Str],
+        ret::int,
+    ),
+    Entry::fixed(
+        Function::strict("regexp_substr", substr),
+        2,
+        5,
+        &[Arg::Str, Arg::Str, Arg::Int, Arg::Int, Arg::Str],
+        ret::string,
+    ),
+    Entry::fixed(
+        Function::strict("regexp_replace", replace),
+        3,
+        6,
+        &[Arg::Str, Arg::Str, Arg::Str, Arg::Int, Arg::Int, Arg::Str],
+        ret::string,
+    ),
+];
+
+const CACHE_ENTRIES_MAX: usize = 64;
+/// What a match may take before it is given up: steps, and KiB of memory.
+const LIMITS: &str = "(*LIMIT_MATCH=5000000)(*LIMIT_HEAP=16384)";
+const JIT_STACK_BYTES_MAX: usize = 1 << 20;
+/// PCRE2's errors for a match beyond its limits.
+const NO_MORE_MEMORY: [i32; 3] = [-46, -48, -63];
+
+/// A pattern and what it was compiled for.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Key {
+    pattern: String,
+    insensitive: bool,
+    options: Options,
+}
+
+thread_local! {
+    /// Compiled patterns, the last used at the end.
+    static CACHE: RefCell<Vec<(Key, Arc<Regex>)>> = const { RefCell::new(Vec::new()) };
+}
+
+/// What went wrong during a match.
+fn given_up(error: pcre2::Error) -> Error {
+    if NO_MORE_MEMORY.contains(&error.code()) { Refusal::StackOverflow } else { Refusal::Timeout }.into()
+}
+
+/// Why PCRE2 refuses a pattern that was well formed for ICU.
+fn refusal(error: &pcre2::Error) -> Error {
+    match error.code() {
+        // Lengths of look-behind assertions.
+        125 | 136 | 187 => Refusal::UnboundedLookBehind,
+        115 => Refusal::BadBackReference,
+        120 | 186 | 202 => Refusal::TooBig,
+        _ => Refusal::IllegalArgument,
+    }
+    .into()
+}
+
+/// The pattern compiled with MySQL's match type letters: c i m n u.
+fn compile(scope: &Scope<'_>, pattern: &str, match_type: &str) -> Result<Arc<Regex>> {
+    if pattern.is_empty() {
+        return Err(Refusal::IllegalArgument.into());
+    }
+    let mut insensitive = !scope.collation().is_case_sensitive();
+    let mut options = Options::default();
+    for flag in match_type.chars() {
+        match flag {
+            'c' => insensitive = false,
+            'i' => insensitive = true,
+            'm' => options.lines = true,
+            'n' => options.dot_all = true,
+            'u' => options.unix_lines = true,
+            _ => return Err(Error::WrongArguments { function: scope.call.func.name.to_string() }),
+        }
+    }
+    CACHE.with_borrow_mut(|cache| {
+        let is_known = |(key, _): &(Key, Arc<Regex>)| {
+            key.pattern == pattern && key.insensitive == insensitive && key.options == options
+        };
+        if let Some(at) = cache.iter().position(is_known) {
+            let hit = cache.remove(at);
+            let regex = hit.1.clone();
+            cache.push(hit);
+            return Ok(regex);
+        }
+        let built = RegexBuilder::new()
+            .caseless(insensitive)
+            .utf(true)
+            .ucp(true)
+            .jit_if_available(true)
+            .max_jit_stack_size(Some(JIT_STACK_BYTES_MAX))
+            .build(&format!("{LIMITS}{}", translate(pattern, options)?));
+        let regex = Arc::new(built.map_err(|error| refusal(&error))?);
+        if cache.len() == CACHE_ENTRIES_MAX {
+            cache.remove(0);
+        }
+        cache.push((Key { pattern: pattern.to_string(), insensitive, options }, regex.clone()));
+        Ok(regex)
+    })
+}
+
+fn regex_of(scope: &Scope<'_>, args: &[Datum], match_type: usize) -> Result<Arc<Regex>> {
+    compile(scope, text(&args[1]), args.get(match_type).map_or("", text))
+}
+
+fn like(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+    let regex = regex_of(scope, args, 2)?;
+    Ok(Datum::Int(i64::from(regex.is_match(text(&args[0]).as_bytes()).map_err(given_up)?)))
+}
+
+/// Byte offset of a 1-based character position, the end of the text included.
+fn offset(subject: &str, position: Option<&Datum>) -> Result<usize> {
+    let position = position.map_or(1, int);
+    let skip = usize::try_from(position - 1).map_err(|_| out_of_bounds())?;
+    let mut starts = subject.char_indices().map(|(i, _)| i).chain([subject.len()]);
+    starts.nth(skip).ok_or_else(out_of_bounds)
+}
+
+fn out_of_bounds() -> Error {
+    let message = "Index out of bounds in regular expression search.".to_string();
+    Error::Regexp { code: 3686, message }
+}
+
+fn occurrence(value: Option<&Datum>) -> usize {
+    usize::try_from(value.map_or(1, int)).unwrap_or(1).max(1)
+}
+
+/// A match and its groups, as places in the text.
+struct Found<'t> {
+    subject: &'t str,
+    whole: (usize, usize),
+    groups: CaptureLocations,
+}
+
+impl<'t> Found<'t> {
+    fn group(&self, number: usize) -> &'t str {
+        self.groups.get(number).and_then(|(start, end)| self.subject.get(start..end)).unwrap_or_default()
+    }
+}
+
+/// Matches from a place on; look-behind sees what is before it.
+fn matches<'t>(regex: &Regex, subject: &'t str, from: usize) -> impl Iterator<Item = Result<Found<'t>>> {
+    let mut next = Some(from);
+    std::iter::from_fn(move || {
+        let mut groups = regex.capture_locations();
+        match regex.captures_read_at(&mut groups, subject.as_bytes(), next?) {
+            Err(error) => {
+                next = None;
+                Some(Err(given_up(error)))
+            }
+            Ok(found) => {
+                let found = found?;
+                let whole = (found.start(), found.end());
+                // Behind an empty match the next character is passed over.
+                next = match whole.1 > whole.0 {
+                    true => Some(whole.1),
+                    false => subject[whole.1..].chars().next().map(|c| whole.1 + c.len_utf8()),
+                };
+                Some(Ok(Found { subject, whole, groups }))
+            }
+        }
+    })
+}
+
+fn instr(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+    let regex = regex_of(scope, args, 5)?;
+    let subject = text(&args[0]);
+    let from = offset(subject, args.get(2))?;
+    if from == subject.len() && from > 0 {
+        return Err(out_of_bounds());
+    }
+    let after = match args.get(4).map_or(0, int) {
+        0 => false,
+        1 => true,
+        _ => {
+            let function = "regexp_instr: return_option must be 1 or 0.".to_string();
+            return Err(Error::WrongArguments { function });
+        }
+    };
+    // Unlike its sisters it takes the place for the beginning of the text.
+    let hit = matches(&regex, &subject[from..], 0).nth(occurrence(args.get(3)) - 1).transpose()?;
+    let at = hit.map(|found| from + if after { found.whole.1 } else { found.whole.0 });
+    Ok(Datum::Int(at.map_or(0, |at| subject[..at].chars().count() as i64 + 1)))
+}
+
+fn substr(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+    let regex = regex_of(scope, args, 4)?;
+    let subject = text(&args[0]);
+    if args.get(2).is_some_and(|position| int(position) < 1) {
+        return Err(Error::WrongParametersToNative { function: "regexp_substr" });
+    }
+    let from = offset(subject, args.get(2))?;
+    let hit = matches(&regex, subject, from).nth(occurrence(args.get(3)) - 1).transpose()?;
+    Ok(hit.map_or(Datum::Null, |found| super::string::output(scope, found.group(0).as_bytes().to_vec())))
+}
+
+fn replace(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+    let regex = regex_of(scope, args, 5)?;
+    let (subject, with) = (text(&args[0]), text(&args[2]));
+    let from = offset(subject, args.get(3))?;
+    // Below 0 it means the first.
+    let wanted = args.get(4).map_or(0, |wanted| if int(wanted) < 0 { 1 } else { int(wanted) });
+    let mut out = String::with_capacity(subject.len());
+    let mut last = 0;
+    if subject.is_empty() {
+        return Ok(super::string::output(scope, Vec::new()));
+    }
+    for (i, found) in matches(&regex, subject, from).enumerate() {
+        let found = found?;
+        if wanted > 0 && i as i64 + 1 != wanted {
+            continue;
+        }
+        out.push_str(&subject[last..found.whole.0]);
+        expand(with, &regex, &found, &mut out)?;
+        last = found.whole.1;
+        if out.len() as u64 > scope.ctx.max_allowed_packet {
+            let message = "The result string is larger than the result buffer.".to_string();
+            return Err(Error::Regexp { code: 3684, message });
+        }
+        if wanted > 0 {
+            break;
+        }
+    }
+    out.push_str(&subject[last..]);
+    Ok(super::string::output(scope, out.into_bytes()))
+}
+
+/// Puts the replacement of a match: `$1` and `${name}` are groups, a backslash takes away a character's meaning.
+fn expand(with: &str, regex: &Regex, found: &Found<'_>, out: &mut String) -> Result<()> {
+    let count = regex.captures_len();
+    let bad_name =
+        || Error::Regexp { code: 3887, message: "A capture group has an invalid name.".to_string() };
+    let mut chars = with.chars().peekable();
+    while let Some(c) = chars.next() {
+        match c {
+            '\\' => out.extend(chars.next()),
+            '$' => {
+                let group = match chars.next() {
+                    Some('{') => {
+                        let name: String = chars.by_ref().take_while(|c| *c != '}').collect();
+                        let names = regex.capture_names();
+                        let place = names.iter().position(|known| known.as_deref() == Some(&name));
+                        place.or_else(|| name.parse().ok()).ok_or_else(bad_name)?
+                    }
+                    Some(digit @ '0'..='9') => {
+                        let mut number = digit as usize - '0' as usize;
+                        if number >= count {
+                            return Err(out_of_bounds());
+                        }
+                        let longer = |number: usize, c: &char| {
+                            Some(number * 10 + c.to_digit(10)? as usize).filter(|n| *n < count)
+                        };
+                        while let Some(more) = chars.peek().and_then(|c| longer(number, c)) {
+                            number = more;
+                            chars.next();
+                        }
+                        number
+                    }
+                    _ => return Err(bad_name()),
+                };
+                out.push_str(found.group(group));
+            }
+            other => out.push(other),
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,528 @@
+//! Regular expressions in ICU's syntax, which MySQL's are, written for the library that carries them out: PCRE2.
+//!
+//! What differs between the two is written out: line ends, bracket expressions, escapes, free spacing. Errors are ICU's.
+
+use crate::error::{Error, Result};
+
+/// The pattern's flags.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
+pub struct Options {
+    /// `^` and `$` match at every line.
+    pub lines: bool,
+    /// `.` matches line ends.
+    pub dot_all: bool,
+    /// Only `\n` ends a line.
+    pub unix_lines: bool,
+}
+
+/// Groups and sets may nest so deep.
+pub(crate) const DEPTH_MAX: usize = 250;
+
+/// Why a pattern is refused.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Refusal {
+    IllegalArgument,
+    Syntax { at: usize },
+    BadEscape,
+    NotImplemented,
+    MismatchedParenthesis,
+    BadInterval,
+    MaxBelowMin,
+    BadBackReference,
+    UnboundedLookBehind,
+    UnclosedBracket,
+    BadRange,
+    StackOverflow,
+    Timeout,
+    TooBig,
+}
+
+impl From<Refusal> for Error {
+    fn from(refusal: Refusal) -> Error {
+        use Refusal as R;
+        let (code, message) = match refusal {
+            R::IllegalArgument => (3685, "Illegal argument to a regular expression."),
+            R::Syntax { at } => {
+                let message = format!("Syntax error in regular expression on line 1, character {}.", at + 1);
+                return Error::Regexp { code: 3688, message };
+            }
+            R::BadEscape => (3689, "Unrecognized escape sequence in regular expression."),
+            R::NotImplemented => (
+                3690,
+                "The regular expression contains a feature that is not implemented in this library version.",
+            ),
+            R::MismatchedParenthesis => (3691, "Mismatched parenthesis in regular expression."),
+            R::BadInterval => (3692, "Incorrect description of a {min,max} interval."),
+            R::MaxBelowMin => (3693, "The maximum is less than the minumum in a {min,max} interval."),
+            R::BadBackReference => (3694, "Invalid back-reference in regular expression."),
+            R::UnboundedLookBehind => {
+                (3695, "The look-behind assertion exceeds the limit in regular expression.")
+            }
+            R::UnclosedBracket => (3696, "The regular expression contains an unclosed bracket expression."),
+            R::BadRange => {
+                (3697, "The regular expression contains an [x-y] character range where x comes after y.")
+            }
+            R::StackOverflow => (3698, "Overflow in the regular expression backtrack stack."),
+            R::Timeout => (3699, "Timeout exceeded in regular expression match."),
+            R::TooBig => (3700, "The regular expression pattern exceeds limits on size or complexity."),
+        };
+        Error::Regexp { code, message: message.to_string() }
+    }
+}
+
+/// Flags that a pattern may change on its way.
+#[derive(Debug, Clone, Copy)]
+struct Flags {
+    lines: bool,
+    dot_all: bool,
+    unix_lines: bool,
+    free_spacing: bool,
+}
+
+struct Group {
+    /// What holds behind it again.
+    flags: Flags,
+    can_repeat: bool,
+    look_behind: bool,
+}
+
+pub(crate) struct Translation {
+    pub(crate) chars: Vec<char>,
+    pub(crate) at: usize,
+    pub(crate) out: String,
+    flags: Flags,
+    groups: Vec<Group>,
+    /// Capturing groups of the whole pattern.
+    captures: usize,
+    /// A quantifier may come now.
+    can_repeat: bool,
+}
+
+/// The pattern in the other syntax.
+pub fn translate(pattern: &str, options: Options) -> Result<String> {
+    let chars: Vec<char> = pattern.chars().collect();
+    let Options { lines, dot_all, unix_lines } = options;
+    let mut translation = Translation {
+        captures: count_captures(&chars),
+        chars,
+        at: 0,
+        out: String::with_capacity(pattern.len() + 16),
+        flags: Flags { lines, dot_all, unix_lines, free_spacing: false },
+        groups: Vec::new(),
+        can_repeat: false,
+    };
+    while let Some(c) = translation.take() {
+        translation.item(c)?;
+    }
+    if translation.groups.is_empty() {
+        Ok(translation.out)
+    } else {
+        Err(Refusal::MismatchedParenthesis.into())
+    }
+}
+
+/// Capturing groups: `(` and `(?<name>`, outside of sets and escapes.
+fn count_captures(chars: &[char]) -> usize {
+    let (mut count, mut at, mut set) = (0, 0, 0usize);
+    while at < chars.len() {
+        match chars[at] {
+            '\\' => at += 1,
+            '[' => set += 1,
+            ']' => set = set.saturating_sub(1),
+            '(' if set == 0 => {
+                let named =
+                    chars[at + 1..].starts_with(&['?', '<']) && !matches!(chars.get(at + 3), Some('=' | '!'));
+                count += usize::from(named || chars.get(at + 1) != Some(&'?'));
+            }
+            _ => {}
+        }
+        at += 1;
+    }
+    count
+}
+
+impl Translation {
+    pub(crate) fn peek(&self) -> Option<char> {
+        self.chars.get(self.at).copied()
+    }
+
+    pub(crate) fn take(&mut self) -> Option<char> {
+        let c = self.peek()?;
+        self.at += 1;
+        Some(c)
+    }
+
+    pub(crate) fn takes(&mut self, text: &str) -> bool {
+        let found = text.chars().enumerate().all(|(i, c)| self.chars.get(self.at + i) == Some(&c));
+        self.at += if found { text.chars().count() } else { 0 };
+        found
+    }
+
+    fn syntax(&self) -> Error {
+        Refusal::Syntax { at: self.at.saturating_sub(1) }.into()
+    }
+
+    fn atom(&mut self, text: &str) {
+        self.out.push_str(text);
+        self.can_repeat = true;
+    }
+
+    fn assertion(&mut self, text: &str) {
+        self.out.push_str(text);
+        self.can_repeat = false;
+    }
+
+    fn literal(&mut self, c: char) {
+        push_literal(&mut self.out, c);
+        self.can_repeat = true;
+    }
+
+    fn item(&mut self, c: char) -> Result<()> {
+        match c {
+            c if self.flags.free_spacing && c.is_whitespace() => {}
+            '#' if self.flags.free_spacing => while !matches!(self.take(), None | Some('\n')) {},
+            '\\' => self.escape()?,
+            '[' => {
+                let set = self.set(0)?;
+                self.atom(&set);
+            }
+            '(' => self.open()?,
+            ')' => {
+                let group = self.groups.pop().ok_or(Refusal::MismatchedParenthesis)?;
+                self.out.push(')');
+                (self.flags, self.can_repeat) = (group.flags, group.can_repeat);
+            }
+            '|' => self.assertion("|"),
+            '.' if self.flags.dot_all => self.atom("(?s:.)"),
+            '.' if self.flags.unix_lines => self.atom(r"[^\n]"),
+            '.' => self.atom(r"[^\v]"),
+            '^' if self.flags.lines => self.atom("(?m:^)"),
+            '^' => self.atom(r"(?:\A)"),
+            '$' if self.flags.lines => self.assertion("(?m:$)"),
+            '$' => self.end_of_text(),
+            '*' | '+' | '?' => {
+                if !self.can_repeat {
+                    return Err(self.syntax());
+                }
+                self.out.push(c);
+                self.repeated(c != '?')?;
+            }
+            '{' => self.interval()?,
+            '}' => return Err(self.syntax()),
+            c => self.literal(c),
+        }
+        Ok(())
+    }
+
+    /// The end, or the line end before it.
+    fn end_of_text(&mut self) {
+        self.assertion(r"(?=\R?\z)");
+    }
+
+    /// Behind a quantifier: lazy, possessive, or neither.
+    fn repeated(&mut self, unbounded: bool) -> Result<()> {
+        if unbounded && self.groups.iter().any(|group| group.look_behind) {
+            return Err(Refusal::UnboundedLookBehind.into());
+        }
+        if let Some(c @ ('?' | '+')) = self.peek() {
+            self.out.push(c);
+            self.at += 1;
+        }
+        self.can_repeat = false;
+        Ok(())
+    }
+
+    fn number(&mut self) -> Option<u32> {
+        let from = self.at;
+        while self.peek().is_some_and(|c| c.is_ascii_digit()) {
+            self.at += 1;
+        }
+        self.chars[from..self.at].iter().collect::<String>().parse().ok()
+    }
+
+    fn interval(&mut self) -> Result<()> {
+        if !self.can_repeat {
+            return Err(self.syntax());
+        }
+        let min = self.number().ok_or(Refusal::BadInterval)?;
+        let (mut max, mut bounded) = (min, true);
+        if self.takes(",") {
+            match self.number() {
+                Some(number) => max = number,
+                None => bounded = false,
+            }
+        }
+        if !self.takes("}") {
+            return Err(Refusal::BadInterval.into());
+        }
+        if bounded && max < min {
+            return Err(Refusal::MaxBelowMin.into());
+        }
+        self.out.push_str(&if bounded { format!("{{{min},{max}}}") } else { format!("{{{min},}}") });
+        self.repeated(!bounded)
+    }
+
+    fn push_group(&mut self, text: &str, can_repeat: bool, look_behind: bool) -> Result<()> {
+        if self.groups.len() >= DEPTH_MAX {
+            return Err(Refusal::TooBig.into());
+        }
+        self.groups.push(Group { flags: self.flags, can_repeat, look_behind });
+        self.assertion(text);
+        Ok(())
+    }
+
+    fn open(&mut self) -> Result<()> {
+        if !self.takes("?") {
+            return self.push_group("(", true, false);
+        }
+        for text in ["?<=", "?<!"] {
+            if self.takes(&text[1..]) {
+                return self.push_group(&format!("({text}"), false, true);
+            }
+        }
+        for text in ["=", "!"] {
+            if self.takes(text) {
+                return self.push_group(&format!("(?{text}"), false, false);
+            }
+        }
+        for text in [":", ">"] {
+            if self.takes(text) {
+                return self.push_group(&format!("(?{text}"), true, false);
+            }
+        }
+        match self.take() {
+            Some('#') => {
+                while let Some(c) = self.take() {
+                    if c == ')' {
+                        return Ok(());
+                    }
+                }
+                Err(Refusal::MismatchedParenthesis.into())
+            }
+            Some('<') => {
+                let from = self.at;
+                while self.peek().is_some_and(|c| c.is_ascii_alphanumeric()) {
+                    self.at += 1;
+                }
+                let name: String = self.chars[from..self.at].iter().collect();
+                if name.is_empty() || name.starts_with(|c: char| c.is_ascii_digit()) || !self.takes(">") {
+                    return Err(self.syntax());
+                }
+                self.push_group(&format!("(?<{name}>"), true, false)
+            }
+            Some('{' | '(') => Err(Refusal::NotImplemented.into()),
+            Some(c @ ('i' | 'm' | 's' | 'x' | 'w' | 'u' | '-')) => self.inline_flags(c),
+            None => Err(Refusal::MismatchedParenthesis.into()),
+            Some(_) => Err(self.syntax()),
+        }
+    }
+
+    /// `(?i)`, for the rest of the group, or `(?i:…)`.
+    fn inline_flags(&mut self, first: char) -> Result<()> {
+        let (mut flags, mut on, mut next) = (self.flags, true, Some(first));
+        let mut insensitive = None;
+        loop {
+            match next {
+                Some('-') => on = false,
+                Some('i') => insensitive = Some(on),
+                Some('m') => flags.lines = on,
+                Some('s') => flags.dot_all = on,
+                Some('x') => flags.free_spacing = on,
+                Some('u') => flags.unix_lines = on,
+                Some('w') => return Err(Refusal::NotImplemented.into()),
+                Some(':' | ')') => break,
+                _ => return Err(self.syntax()),
+            }
+            next = self.take();
+        }
+        let letters = match insensitive {
+            None => "",
+            Some(true) => "i",
+            Some(false) => "-i",
+        };
+        if next == Some(':') {
+            self.push_group(&format!("(?{letters}:"), true, false)?;
+        } else if !letters.is_empty() {
+            self.assertion(&format!("(?{letters})"));
+        }
+        self.flags = flags;
+        Ok(())
+    }
+
+    fn escape(&mut self) -> Result<()> {
+        let c = self.take().ok_or(Refusal::BadEscape)?;
+        match c {
+            'Q' => {
+                while self.at < self.chars.len() && !self.takes(r"\E") {
+                    let c = self.chars[self.at];
+                    self.at += 1;
+                    self.literal(c);
+                }
+            }
+            'b' | 'B' | 'A' | 'z' | 'G' => self.assertion(&format!("\\{c}")),
+            'Z' => self.end_of_text(),
+            'R' | 'X' => self.atom(&format!("\\{c}")),
+            'k' if self.takes("<") => {
+                let name: String = self.chars[self.at..].iter().take_while(|c| **c != '>').collect();
+                self.at += name.chars().count() + 1;
+                self.atom(&format!(r"\k<{name}>"));
+            }
+            '1'..='9' => {
+                let mut group = c as usize - '0' as usize;
+                while let Some(digit) = self.peek().and_then(|c| c.to_digit(10)) {
+                    let longer = group * 10 + digit as usize;
+                    if longer > self.captures {
+                        break;
+                    }
+                    group = longer;
+                    self.at += 1;
+                }
+                if group > self.captures {
+                    return Err(Refusal::BadBackReference.into());
+                }
+                self.atom(&format!(r"\g{{{group}}}"));
+            }
+            c => match self.class_escape(c)? {
+                Some(class) => self.atom(&class),
+                None => {
+                    let c = self.escaped_char(c)?;
+                    self.literal(c);
+                }
+            },
+        }
+        Ok(())
+    }
+
+    /// An escape that stands for a set of characters, within brackets and without.
+    pub(crate) fn class_escape(&mut self, c: char) -> Result<Option<String>> {
+        match c {
+            'd' | 'D' | 'w' | 'W' | 's' | 'S' | 'h' | 'H' | 'v' | 'V' => Ok(Some(format!("\\{c}"))),
+            'p' | 'P' => {
+                if !self.takes("{") {
+                    return Err(Refusal::BadEscape.into());
+                }
+                let name: String = self.chars[self.at..].iter().take_while(|c| **c != '}').collect();
+                self.at += name.chars().count();
+                if !self.takes("}") {
+                    return Err(Refusal::BadEscape.into());
+                }
+                Ok(Some(format!("\\{c}{{{name}}}")))
+            }
+            _ => Ok(None),
+        }
+    }
+
+    /// The one character that an escape stands for.
+    pub(crate) fn escaped_char(&mut self, c: char) -> Result<char> {
+        let code = match c {
+            'a' => 7,
+            'e' => 0x1B,
+            'f' => 0x0C,
+            'n' => 0x0A,
+            'r' => 0x0D,
+            't' => 0x09,
+            'c' => self.take().ok_or(Refusal::BadEscape)? as u32 & 0x1F,
+            '0' => self.digits(8, 1, 3)?,
+            'u' => self.digits(16, 4, 4)?,
+            'U' => self.digits(16, 8, 8)?,
+            'x' if self.takes("{") => {
+                let code = self.digits(16, 1, 6)?;
+                if !self.takes("}") {
+                    return Err(Refusal::BadEscape.into());
+                }
+                code
+            }
+            'x' => self.digits(16, 1, 2)?,
+            'N' => return Err(Refusal::BadEscape.into()),
+            other => other as u32,
+        };
+        char::from_u32(code).ok_or_else(|| Refusal::BadEscape.into())
+    }
+
+    fn digits(&mut self, radix: u32, min: usize, max: usize) -> Result<u32> {
+        let (mut code, mut count) = (0, 0);
+        while let Some(digit) = self.peek().filter(|_| count < max).and_then(|c| c.to_digit(radix)) {
+            code = code * radix + digit;
+            count += 1;
+            self.at += 1;
+        }
+        if count < min { Err(Refusal::BadEscape.into()) } else { Ok(code) }
+    }
+}
+
+pub(crate) fn push_literal(out: &mut String, c: char) {
+    if c.is_ascii_punctuation() {
+        out.push('\\');
+    }
+    out.push(c);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn matches(pattern: &str, text: &str) -> bool {
+        let translated = translate(pattern, Options::default()).unwrap_or_else(|e| panic!("{pattern}: {e}"));
+        let regex = pcre2::bytes::RegexBuilder::new().utf(true).ucp(true).build(&translated);
+        let regex = regex.unwrap_or_else(|e| panic!("{pattern}: {e}"));
+        regex.is_match(text.as_bytes()).expect("no limit is reached")
+    }
+
+    #[test]
+    fn icu_syntax_is_understood() {
+        for (pattern, text) in [
+            ("a[]]b", "a]b"),
+            ("[a-[:digit:]]", "-"),
+            (r"[\d-z]", "-"),
+            (r"\Qa.b\E", "a.b"),
+            (r"\u0061\x{62}\0143", "abc"),
+            (r"\h\R", " \r\n"),
+            ("ab$", "ab\n"),
+            (r"ab\Z", "ab"),
+            ("(?x) a b # c\n c", "abc"),
+            ("(?<=a|bc)d", "bcd"),
+            (r"(a)(b)\2\1", "abba"),
+            (r"((((((((((a))))))))))\10", "aa"),
+            ("[a-z&&[^b]]", "c"),
+            ("(?m)^b", "a\nb\n"),
+            ("^(?:a|ab)++c", "aac"),
+        ] {
+            assert!(matches(pattern, text), "{pattern} {text:?}");
+        }
+        for (pattern, text) in [
+            ("a.b", "a\rb"),
+            ("ab$", "ab\n\n"),
+            (r"ab\z", "ab\n"),
+            ("[a-z--[b]]", "b"),
+            ("(?m)b\\s^", "a\nb\n"),
+            ("^b", "a\nb"),
+            (r"(?>a+)ab", "aaab"),
+        ] {
+            assert!(!matches(pattern, text), "{pattern} {text:?}");
+        }
+    }
+
+    #[test]
+    fn errors_are_icus() {
+        for (pattern, code) in [
+            ("a**", 3688),
+            ("(?=a)*", 3688),
+            ("a}", 3688),
+            ("(?P<n>a)", 3688),
+            ("a\\", 3689),
+            ("(?(1)a)", 3690),
+            ("(a", 3691),
+            ("a)", 3691),
+            ("a{x}", 3692),
+            ("a{3,1}", 3693),
+            (r"(a)\2", 3694),
+            ("(?<=a+)b", 3695),
+            ("[a", 3696),
+            ("[b-a]", 3697),
+            ("[[:foo:]]", 3685),
+        ] {
+            let error = translate(pattern, Options::default()).expect_err(pattern);
+            assert_eq!(error.code(), code, "{pattern}");
+        }
+    }
+}

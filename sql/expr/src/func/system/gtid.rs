@@ -1,0 +1,287 @@
+//! Sets of global transaction identifiers, `source:[tag:]first-last…`, as texts: GTID_SUBSET and GTID_SUBTRACT. No transaction here has one, and
+//! no server follows another: what waits for them waits until its time is over, or has nothing to wait for.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::info::pause;
+use crate::error::{Error, Result};
+use crate::expr::{Function, Scope, Volatility};
+use crate::func::registry::{Arg, Entry, ret};
+use crate::func::string::text;
+use crate::types::Datum;
+
+const fn waits(name: &'static str, scalar: crate::expr::ScalarFn) -> Function {
+    Function::with_nulls(name, scalar).volatility(Volatility::Volatile)
+}
+
+pub(crate) const ENTRIES: &[Entry] = &[
+    Entry::fixed(Function::strict("gtid_subset", subset), 2, 2, &[Arg::Str], ret::int),
+    Entry::fixed(Function::strict("gtid_subtract", subtract), 2, 2, &[Arg::Str], ret::text),
+    Entry::fixed(waits("wait_for_executed_gtid_set", wait_for_set), 1, 2, &[Arg::Str, Arg::Real], ret::int),
+    Entry::fixed(waits("source_pos_wait", wait_for_source), 2, 4, SOURCE_ARGS, ret::int),
+    Entry::fixed(waits("master_pos_wait", wait_for_source), 2, 4, SOURCE_ARGS, ret::int),
+];
+
+const SOURCE_ARGS: &[Arg] = &[Arg::Str, Arg::Int, Arg::Real, Arg::Str];
+/// The last number that a transaction can have.
+const NUMBER_MAX: i64 = i64::MAX - 1;
+const TAG_BYTES_MAX: usize = 32;
+/// How much of a text an error shows before and behind the wrong place.
+const SHOWN_BEFORE: usize = 11;
+const SHOWN_AFTER: usize = 25;
+
+/// Intervals by source and tag, ascending and apart from each other; ends are included.
+type Set = BTreeMap<(String, String), Vec<(i64, i64)>>;
+
+struct Parser<'a> {
+    text: &'a str,
+    at: usize,
+}
+
+impl<'a> Parser<'a> {
+    fn rest(&self) -> &'a str {
+        &self.text[self.at..]
+    }
+
+    fn skip_blanks(&mut self) {
+        self.at += self.rest().len() - self.rest().trim_start().len();
+    }
+
+    fn eat(&mut self, byte: char) -> bool {
+        let found = self.rest().starts_with(byte);
+        self.at += usize::from(found);
+        if found {
+            self.skip_blanks();
+        }
+        found
+    }
+
+    fn wrong<T>(&self, what: &str) -> Result<T> {
+        let (before, after) = self.text.split_at(self.at);
+        let after = match after.char_indices().nth(SHOWN_AFTER) {
+            Some((end, _)) => format!("{}...", &after[..end]),
+            None => after.to_owned(),
+        };
+        let message = match before.char_indices().rev().nth(SHOWN_BEFORE - 1) {
+            _ if before.is_empty() => format!("{what} at the beginning of the string: \"{after}\""),
+            place => {
+                let start = place.map_or(0, |(start, _)| start);
+                let cut = if start > 0 { "..." } else { "" };
+                let shown = format!("{cut}{}[HERE]{after}", &before[start..]);
+                format!("{what} after {} characters, marked by [HERE] in: \"{shown}\"", self.at)
+            }
+        };
+        malformed(&format!("{message}."))
+    }
+
+    fn source(&mut self) -> Result<String> {
+        let in_braces = self.rest().starts_with('{');
+        self.at += usize::from(in_braces);
+        let mut digits = String::with_capacity(36);
+        let mut has_dashes = true;
+        while digits.len() < 36 {
+            let is_gap = matches!(digits.len(), 8 | 13 | 18 | 23);
+            if is_gap && has_dashes {
+                let dash = self.rest().starts_with('-');
+                has_dashes = dash || digits.len() > 8;
+                if has_dashes && !dash {
+                    return self.wrong("Expected \"-\"");
+                }
+                self.at += usize::from(dash);
+            }
+            if is_gap {
+                digits.push('-');
+            }
+            match self.rest().chars().next().filter(char::is_ascii_hexdigit) {
+                Some(digit) => digits.push(digit.to_ascii_lowercase()),
+                None if digits.len() < 2 || digits.len().is_multiple_of(2) && digits.len() < 8 => {
+                    return self.wrong("Expected at least two hex digits");
+                }
+                None => return self.wrong("Expected hex digit"),
+            }
+            self.at += 1;
+        }
+        if in_braces && !self.eat('}') {
+            return self.wrong("Expected \"}\"");
+        }
+        self.skip_blanks();
+        Ok(digits)
+    }
+
+    fn number(&mut self) -> Option<i64> {
+        let length = self.rest().bytes().take_while(u8::is_ascii_digit).count();
+        let digits = &self.rest()[..length];
+        self.at += length;
+        (length > 0).then(|| digits.parse().unwrap_or(i64::MAX))
+    }
+
+    fn tag(&mut self) -> Option<String> {
+        let starts = self.rest().starts_with(|c: char| c.is_ascii_alphabetic() || c == '_');
+        let length = self.rest().bytes().take_while(|b| b.is_ascii_alphanumeric() || *b == b'_').count();
+        let tag = (starts && length <= TAG_BYTES_MAX).then(|| self.rest()[..length].to_ascii_lowercase())?;
+        self.at += length;
+        Some(tag)
+    }
+
+    /// What follows a source.
+    fn intervals(&mut self, source: &str, set: &mut Set) -> Result<()> {
+        let mut tag = String::new();
+        while self.eat(':') {
+            if let Some(found) = self.tag() {
+                self.skip_blanks();
+                tag = found;
+                continue;
+            }
+            let start = self.at;
+            let Some(first) = self.number() else { return self.wrong("Expected number") };
+            if !(1..=NUMBER_MAX).contains(&first) {
+                self.at = start;
+                return self.wrong("Interval start out of range");
+            }
+            self.skip_blanks();
+            let mut last = first;
+            if self.eat('-') {
+                let Some(number) = self.number() else { return self.wrong("Expected number") };
+                if number > NUMBER_MAX {
+                    return self.wrong("Interval end out of range");
+                }
+                self.skip_blanks();
+                last = number;
+            }
+            if first <= last {
+                set.entry((source.to_owned(), tag.clone())).or_default().push((first, last));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn malformed<T>(what: &str) -> Result<T> {
+    Err(Error::refused(1772, format!("Malformed GTID set specification '{what}'.")))
+}
+
+fn parse(text: &str) -> Result<Set> {
+    let mut parser = Parser { text, at: 0 };
+    let mut set = Set::new();
+    loop {
+        parser.skip_blanks();
+        while parser.eat(',') {}
+        if parser.rest().is_empty() {
+            break;
+        }
+        let source = parser.source()?;
+        parser.intervals(&source, &mut set)?;
+        if !parser.rest().is_empty() && !parser.rest().starts_with(',') {
+            return parser.wrong("Expected \",\"");
+        }
+    }
+    for intervals in set.values_mut() {
+        intervals.sort_unstable();
+        let mut merged: Vec<(i64, i64)> = Vec::with_capacity(intervals.len());
+        for (first, last) in intervals.drain(..) {
+            match merged.last_mut() {
+                Some(before) if first <= before.1 + 1 => before.1 = before.1.max(last),
+                _ => merged.push((first, last)),
+            }
+        }
+        *intervals = merged;
+    }
+    Ok(set)
+}
+
+/// What is in `set` and not in `other`.
+fn without(mut set: Set, other: &Set) -> Set {
+    for (key, intervals) in &mut set {
+        for (first, last) in other.get(key).into_iter().flatten().copied() {
+            let cut = |(start, end): (i64, i64)| {
+                [(start, end.min(first - 1)), (start.max(last + 1), end)].into_iter().filter(|(a, b)| a <= b)
+            };
+            *intervals = intervals.drain(..).flat_map(cut).collect();
+        }
+    }
+    set.retain(|_, intervals| !intervals.is_empty());
+    set
+}
+
+fn to_text(set: &Set) -> String {
+    let mut out = String::new();
+    let mut current = None;
+    for ((source, tag), intervals) in set {
+        if current != Some(source) {
+            out.push_str(if current.is_some() { ",\n" } else { "" });
+            out.push_str(source);
+            current = Some(source);
+        }
+        if !tag.is_empty() {
+            out.push_str(&format!(":{tag}"));
+        }
+        for (first, last) in intervals {
+            let end = if first == last { String::new() } else { format!("-{last}") };
+            out.push_str(&format!(":{first}{end}"));
+        }
+    }
+    out
+}
+
+fn subset(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+    let (wanted, all) = (parse(text(&args[0]))?, parse(text(&args[1]))?);
+    Ok(Datum::bool(without(wanted, &all).is_empty()))
+}
+
+fn subtract(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+    let (from, what) = (parse(text(&args[0]))?, parse(text(&args[1]))?);
+    Ok(Datum::String(to_text(&without(from, &what))))
+}
+
+fn wait_for_set(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+    if args[0].is_null() {
+        return malformed("NULL");
+    }
+    let Ok(set) = parse(text(&args[0])) else { return malformed(text(&args[0])) };
+    let seconds = match args.get(1) {
+        Some(Datum::Double(seconds)) if *seconds < 0.0 => {
+            let function = "WAIT_FOR_EXECUTED_GTID_SET.".to_owned();
+            return Err(Error::WrongArguments { function });
+        }
+        Some(Datum::Double(seconds)) if *seconds > 0.0 => *seconds,
+        _ => f64::MAX,
+    };
+    if !set.is_empty() {
+        pause(scope, Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX));
+        scope.ctx.check_killed()?;
+    }
+    Ok(Datum::Int(i64::from(!set.is_empty())))
+}
+
+/// There is no source.
+fn wait_for_source(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+    if matches!(args.get(2), Some(Datum::Double(seconds)) if *seconds < 0.0) {
+        let function = format!("{}.", scope.call.func.name.to_ascii_uppercase());
+        return Err(Error::WrongArguments { function });
+    }
+    Ok(Datum::Null)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SOURCE: &str = "3e11fa47-71ca-11e1-9e33-c80aa9429562";
+
+    #[test]
+    fn sets_are_written_in_one_form() {
+        let written = |text: &str| to_text(&parse(&text.replace('S', SOURCE)).unwrap()).replace(SOURCE, "S");
+        assert_eq!(written("S : 1 - 5 : 7:6:9-8,, S:tag:2"), "S:1-7:tag:2");
+        assert_eq!(written("{3E11FA47-71CA-11E1-9E33-C80AA9429562}:1"), "S:1");
+        assert_eq!(written("3E11FA4771CA11E19E33C80AA9429562:1"), "S:1");
+        assert_eq!(written("S"), "");
+    }
+
+    #[test]
+    fn differences_cut_intervals() {
+        let set = |text: &str| parse(&text.replace('S', SOURCE)).unwrap();
+        let left = without(set("S:21-57:60:3"), &set("S:20-25:30"));
+        assert_eq!(to_text(&left).replace(SOURCE, "S"), "S:3:26-29:31-57:60");
+    }
+}

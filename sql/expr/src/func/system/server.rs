@@ -1,0 +1,109 @@
+//! What only the server around a session can answer ([`Server`]), and names that MySQL keeps for its own queries.
+
+use crate::context::{EvalContext, Server};
+use crate::error::{Error, Result};
+use crate::expr::{Expr, Function, ScalarFn, Scope, Volatility};
+use crate::func::registry::{Arg, Entry, ret};
+use crate::func::string::{int, text};
+use crate::types::Datum;
+
+const fn volatile(name: &'static str, scalar: ScalarFn) -> Function {
+    Function::strict(name, scalar).volatility(Volatility::Volatile)
+}
+
+const fn internal(name: &'static str) -> Entry {
+    Entry::custom(Function::strict(name, |_, _| Ok(Datum::Null)), 0, usize::MAX, refuse)
+}
+
+pub(crate) const ENTRIES: &[Entry] = &[
+    Entry::fixed(volatile("load_file", load_file), 1, 1, &[Arg::Str], ret::binary),
+    Entry::fixed(volatile("ps_thread_id", thread_id), 1, 1, &[Arg::Int], ret::uint),
+    Entry::fixed(volatile("ps_current_thread_id", own_thread_id), 0, 0, &[], ret::uint),
+    Entry::fixed(volatile("statement_digest", digest), 1, 1, &[Arg::Str], ret::text),
+    Entry::fixed(volatile("statement_digest_text", digest_text), 1, 1, &[Arg::Str], ret::text),
+    Entry::fixed(volatile("roles_graphml", roles_graph), 0, 0, &[], ret::system_text),
+    Entry::fixed(Function::strict("icu_version", icu_version), 0, 0, &[], ret::system_text),
+    Entry::fixed(
+        Function::strict("validate_password_strength", password_strength),
+        1,
+        1,
+        &[Arg::Str],
+        ret::int,
+    ),
+    internal("can_access_column"),
+    internal("can_access_database"),
+    internal("can_access_table"),
+    internal("can_access_user"),
+    internal("can_access_view"),
+    internal("get_dd_column_privileges"),
+    internal("get_dd_create_options"),
+    internal("get_dd_index_sub_part_length"),
+    internal("internal_auto_increment"),
+    internal("internal_avg_row_length"),
+    internal("internal_check_time"),
+    internal("internal_checksum"),
+    internal("internal_data_free"),
+    internal("internal_data_length"),
+    internal("internal_dd_char_length"),
+    internal("internal_get_comment_or_error"),
+    internal("internal_get_enabled_role_json"),
+    internal("internal_get_hostname"),
+    internal("internal_get_username"),
+    internal("internal_get_view_warning_or_error"),
+    internal("internal_index_column_cardinality"),
+    internal("internal_index_length"),
+    internal("internal_is_enabled_role"),
+    internal("internal_is_mandatory_role"),
+    internal("internal_keys_disabled"),
+    internal("internal_max_data_length"),
+    internal("internal_table_rows"),
+    internal("internal_update_time"),
+    internal("is_visible_dd_object"),
+];
+
+fn refuse(_: &EvalContext, entry: &'static Entry, _: Vec<Expr>) -> Result<Expr> {
+    let name = entry.function.name.to_ascii_uppercase();
+    Err(Error::refused(3566, format!("Access to native function '{name}' is rejected.")))
+}
+
+fn server<'a>(scope: &Scope<'a>) -> Result<&'a dyn Server> {
+    let unknown = || Error::Internal(format!("{} has no server to ask", scope.call.func.name));
+    scope.ctx.server.as_deref().ok_or_else(unknown)
+}
+
+fn load_file(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+    Ok(server(scope)?.file(text(&args[0]), scope.ctx.max_allowed_packet).into())
+}
+
+/// Threads are numbered as the connections that they serve.
+fn thread_id(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+    let connection = u64::try_from(int(&args[0])).ok();
+    let server = server(scope)?;
+    Ok(connection.filter(|connection| server.is_connected(*connection)).into())
+}
+
+fn own_thread_id(scope: &Scope<'_>, _: &[Datum]) -> Result<Datum> {
+    Ok(Datum::UInt(scope.ctx.connection.connection_id))
+}
+
+fn digest_text(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+    Ok(Datum::String(server(scope)?.digest(text(&args[0]))?.1))
+}
+
+fn digest(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+    Ok(Datum::String(hex::encode(server(scope)?.digest(text(&args[0]))?.0)))
+}
+
+fn roles_graph(scope: &Scope<'_>, _: &[Datum]) -> Result<Datum> {
+    Ok(Datum::String(server(scope)?.roles_graph()))
+}
+
+/// The version of ICU whose syntax of regular expressions is understood.
+fn icu_version(_: &Scope<'_>, _: &[Datum]) -> Result<Datum> {
+    Ok(Datum::from("78.3"))
+}
+
+/// As without the component that judges passwords.
+fn password_strength(_: &Scope<'_>, _: &[Datum]) -> Result<Datum> {
+    Ok(Datum::Int(0))
+}

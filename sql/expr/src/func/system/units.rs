@@ -1,0 +1,53 @@
+//! FORMAT_BYTES and FORMAT_PICO_TIME: quantities as people read them.
+
+use crate::error::Result;
+use crate::expr::{Function, Scope};
+use crate::func::registry::{Arg, Entry, Typing};
+use crate::types::{Datum, FieldType};
+
+pub(crate) const ENTRIES: &[Entry] = &[
+    Entry::fixed(Function::strict("format_bytes", format_bytes), 1, 1, &[Arg::Real], ret_quantity),
+    Entry::fixed(Function::strict("format_pico_time", format_time), 1, 1, &[Arg::Real], ret_quantity),
+];
+
+const BYTES: &[(f64, &str)] = &[
+    ((1u64 << 60) as f64, "EiB"),
+    ((1u64 << 50) as f64, "PiB"),
+    ((1u64 << 40) as f64, "TiB"),
+    ((1u64 << 30) as f64, "GiB"),
+    ((1u64 << 20) as f64, "MiB"),
+    ((1u64 << 10) as f64, "KiB"),
+];
+const PICOSECONDS: &[(f64, &str)] =
+    &[(8.64e16, "d"), (3.6e15, "h"), (6e13, "min"), (1e12, "s"), (1e9, "ms"), (1e6, "us"), (1e3, "ns")];
+
+fn ret_quantity(t: &Typing<'_>) -> FieldType {
+    FieldType::varchar(11, t.ctx.connection_collation)
+}
+
+/// In the largest unit of which it has one; less than the smallest is whole and right-aligned.
+fn shown(value: &Datum, units: &[(f64, &str)], smallest: &str, width: usize) -> Datum {
+    let Datum::Double(value) = value else { return Datum::Null };
+    Datum::String(match units.iter().find(|(unit, _)| value.abs() >= *unit) {
+        None => format!("{:>width$} {smallest}", value.trunc()),
+        Some((unit, name)) => {
+            let amount = value / unit;
+            match amount.abs() >= 100_000.0 {
+                true => {
+                    let text = format!("{amount:.2e}");
+                    let (digits, exponent) = text.split_once('e').unwrap_or((&text, "0"));
+                    format!("{digits}e+{exponent:0>2} {name}")
+                }
+                false => format!("{amount:.2} {name}"),
+            }
+        }
+    })
+}
+
+fn format_bytes(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+    Ok(shown(&args[0], BYTES, "bytes", 4))
+}
+
+fn format_time(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
+    Ok(shown(&args[0], PICOSECONDS, "ps", 3))
+}

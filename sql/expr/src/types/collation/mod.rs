@@ -1,0 +1,265 @@
+//! Character sets and collations: how strings compare, hash, sort and match.
+//!
+//! Invariant: `compare(a, b)` orders as the bytes of `sort_key(a)` and `sort_key(b)` do, for every collation.
+
+pub(crate) mod list;
+pub(crate) mod tailoring;
+pub mod uca;
+pub(crate) mod weight_string;
+pub(crate) mod whole_text;
+
+use std::cmp::Ordering;
+use std::hash::Hasher;
+
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+pub use self::list::Collation;
+use self::list::{Algorithm, INFO, Info, Pad};
+pub use super::charset::Charset;
+use crate::error::{Error, Result};
+
+impl Collation {
+    fn info(self) -> &'static Info {
+        &INFO[self as usize]
+    }
+
+    /// MySQL's number of the collation, as the protocol uses it.
+    #[must_use]
+    pub fn id(self) -> u16 {
+        self.info().id
+    }
+
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        self.info().name
+    }
+
+    #[must_use]
+    pub fn charset(self) -> Charset {
+        self.info().charset
+    }
+
+    /// The number of bytes that a sort key takes per byte of text, as MySQL states it.
+    #[must_use]
+    pub fn sort_length(self) -> u8 {
+        self.info().sort_length
+    }
+
+    pub(super) fn algorithm(self) -> Algorithm {
+        self.info().algorithm
+    }
+
+    /// Are trailing spaces ignored in comparisons (PAD SPACE)?
+    #[must_use]
+    pub fn pads_space(self) -> bool {
+        matches!(self.info().pad, Pad::Space)
+    }
+
+    /// The default of a new database.
+    pub const DEFAULT: Collation = Collation::Utf8mb4_0900AiCi;
+
+    /// Finds a collation by name, in any letter case; `utf8_…` means `utf8mb3_…`.
+    pub fn from_name(name: &str) -> Result<Collation> {
+        let lower = name.to_ascii_lowercase();
+        let lower = match lower.strip_prefix("utf8_") {
+            Some(rest) => format!("utf8mb3_{rest}"),
+            None => lower,
+        };
+        let found = Collation::ALL.iter().copied().find(|c| c.name() == lower);
+        found.ok_or_else(|| Error::UnknownCollation { name: name.to_string() })
+    }
+
+    /// Finds a collation by MySQL's number.
+    #[must_use]
+    pub fn from_id(id: u16) -> Option<Collation> {
+        Collation::ALL.iter().copied().find(|c| c.id() == id)
+    }
+
+    /// Is it its character set's default?
+    #[must_use]
+    pub fn is_default(self) -> bool {
+        self.charset().default_collation() == self
+    }
+
+    /// A `_bin` collation or `binary`: equal means identical (up to padding).
+    #[must_use]
+    pub fn is_bin(self) -> bool {
+        matches!(self.algorithm(), Algorithm::Bytes | Algorithm::CodePoint) || self == Collation::Latin1Bin
+    }
+
+    /// Do equal strings always have equal bytes, so that bytes may be compared, hashed and grouped directly?
+    #[must_use]
+    pub fn is_bytewise(self) -> bool {
+        !self.pads_space() && matches!(self.algorithm(), Algorithm::Bytes | Algorithm::CodePoint)
+    }
+
+    /// Compares two strings given as their UTF-8 (or binary) bytes.
+    #[must_use]
+    pub fn compare(self, a: &[u8], b: &[u8]) -> Ordering {
+        match self.algorithm() {
+            Algorithm::Bytes => a.cmp(b),
+            Algorithm::CodePoint if self.pads_space() => compare_padded(a, b),
+            Algorithm::CodePoint => a.cmp(b),
+            Algorithm::Weights(table) => table.compare(a, b, self.pads_space()),
+        }
+    }
+
+    /// Are two strings equal?
+    #[must_use]
+    pub fn equal(self, a: &[u8], b: &[u8]) -> bool {
+        a == b || (!self.is_bytewise() && self.compare(a, b) == Ordering::Equal)
+    }
+
+    /// Appends the sort key: byte order of sort keys is the collation's order.
+    pub fn sort_key_into(self, text: &[u8], out: &mut Vec<u8>) {
+        let text = if self.pads_space() { trim_spaces(text) } else { text };
+        match self.algorithm() {
+            Algorithm::Bytes => out.extend_from_slice(text),
+            // A pad-space collation orders "a\t" below "a" = "a ": a key must say so at its end.
+            Algorithm::CodePoint if self.pads_space() => {
+                push_padded(text.iter().copied(), b' ', out, |byte, out| out.push(byte));
+            }
+            Algorithm::CodePoint => out.extend_from_slice(text),
+            Algorithm::Weights(table) => table.sort_key_into(text, self.pads_space(), out),
+        }
+    }
+
+    /// The sort key.
+    #[must_use]
+    pub fn sort_key(self, text: &[u8]) -> Vec<u8> {
+        let mut out = Vec::with_capacity(text.len() * 2 + 2);
+        self.sort_key_into(text, &mut out);
+        out
+    }
+
+    /// What the sort keys of all texts begin with that have these characters in front.
+    #[must_use]
+    pub fn sort_key_prefix(self, text: &[u8]) -> Vec<u8> {
+        let text = match self.algorithm() {
+            // The levels after the first one would have to be left out: any text, then.
+            Algorithm::Weights(table) if self.pads_space() && table.levels() > 1 => return Vec::new(),
+            Algorithm::Weights(table) => table.weighed_for_good(text),
+            _ => text,
+        };
+        match self.algorithm() {
+            Algorithm::Weights(table) if !self.pads_space() => {
+                let mut out = Vec::new();
+                table.level_key_into(text, 0, &mut out);
+                out
+            }
+            _ => {
+                let mut out = self.sort_key(text);
+                if self.pads_space() {
+                    out.truncate(out.len() - PADDED_END.len());
+                }
+                out
+            }
+        }
+    }
+
+    /// Feeds a hasher so that equal strings hash alike.
+    pub fn hash_into<H: Hasher>(self, text: &[u8], hasher: &mut H) {
+        if self.is_bytewise() {
+            hasher.write(text);
+        } else {
+            hasher.write(&self.sort_key(text));
+        }
+        hasher.write_u8(0xFF);
+    }
+
+    /// Are two characters equal, as LIKE compares them?
+    #[must_use]
+    pub fn chars_equal(self, a: char, b: char) -> bool {
+        if a == b {
+            return true;
+        }
+        match self.algorithm() {
+            Algorithm::Bytes | Algorithm::CodePoint => false,
+            Algorithm::Weights(table) => uca::char_weights_equal(table, a, b),
+        }
+    }
+}
+
+fn trim_spaces(text: &[u8]) -> &[u8] {
+    let end = text.iter().rposition(|b| *b != b' ').map_or(0, |at| at + 1);
+    &text[..end]
+}
+
+/// Compares as if the shorter text were padded with spaces.
+fn compare_padded(a: &[u8], b: &[u8]) -> Ordering {
+    let common = a.len().min(b.len());
+    a[..common].cmp(&b[..common]).then_with(|| {
+        let tail_order =
+            |tail: &[u8]| tail.iter().find(|x| **x != b' ').map_or(Ordering::Equal, |x| x.cmp(&b' '));
+        if a.len() >= b.len() { tail_order(&a[common..]) } else { tail_order(&b[common..]).reverse() }
+    })
+}
+
+/// Writes a key for pad-space order of a text whose trailing spaces were cut: `00 01 n x` for n spaces before a weight x below
+/// the space's, `00 02` for the end, `00 03 !n x` for n > 0 spaces before a weight above it, and such a weight as it is otherwise.
+pub(super) fn push_padded<W: Ord + Copy>(
+    weights: impl Iterator<Item = W>,
+    space: W,
+    out: &mut Vec<u8>,
+    push: impl Fn(W, &mut Vec<u8>),
+) {
+    // Two bytes per mark, so that a mark is never mistaken for the first byte of a two-byte weight.
+    let count = |mut n: usize, flip: u8, out: &mut Vec<u8>| {
+        while n >= 0xFF {
+            out.push(0xFF ^ flip);
+            n -= 0xFF;
+        }
+        out.push(n as u8 ^ flip);
+    };
+    let mut spaces = 0;
+    for weight in weights {
+        match weight.cmp(&space) {
+            Ordering::Equal => spaces += 1,
+            Ordering::Less => {
+                out.extend_from_slice(&[0, 1]);
+                count(spaces, 0, out);
+                push(weight, out);
+                spaces = 0;
+            }
+            Ordering::Greater => {
+                if spaces > 0 {
+                    out.extend_from_slice(&[0, 3]);
+                    count(spaces, 0xFF, out);
+                    spaces = 0;
+                }
+                push(weight, out);
+            }
+        }
+    }
+    out.extend_from_slice(&PADDED_END);
+}
+
+/// The last bytes of every key that [`push_padded`] writes.
+const PADDED_END: [u8; 2] = [0, 2];
+
+impl Serialize for Collation {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(self.name())
+    }
+}
+
+impl<'de> Deserialize<'de> for Collation {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Collation, D::Error> {
+        let name = String::deserialize(deserializer)?;
+        Collation::from_name(&name).map_err(serde::de::Error::custom)
+    }
+}
+
+impl std::fmt::Display for Collation {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(self.name())
+    }
+}
+
+impl Collation {
+    /// Do upper and lower case differ?
+    #[must_use]
+    pub fn is_case_sensitive(self) -> bool {
+        self.is_bin() || self.name().ends_with("_cs") || self.name().ends_with("_ks")
+    }
+}

@@ -1,0 +1,547 @@
+//! Weights of characters: the tables behind the case- and accent-insensitive collations.
+//!
+//! `weights/*.bin`: per code point with explicit weights `varint(delta) | primary count + secondary count << 4 | tertiary count |
+//! varint weights`. uca900 is the Default Unicode Collation Element Table of UCA 9.0.0, uca520 and uca400 those of 5.2.0 and 4.0.0, general MySQL's
+//! one-weight folding. Han, Hangul and unassigned characters are computed as the UCA says.
+
+use std::cmp::Ordering;
+use std::sync::OnceLock;
+
+use super::tailoring::Tailoring;
+use super::whole_text;
+use crate::types::charset::Charset;
+use crate::types::charset::codec;
+
+/// Which weights.
+#[derive(Debug, Clone, Copy)]
+pub enum Table {
+    /// UCA 9.0.0, primary weights.
+    Uca900Ai,
+    /// UCA 9.0.0, primary and secondary weights.
+    Uca900AsCi,
+    /// UCA 9.0.0, all three levels.
+    Uca900AsCs,
+    /// UCA 5.2.0, primary weights.
+    Uca520,
+    /// UCA 4.0.0, primary weights.
+    Uca400,
+    /// One weight per character of the basic plane.
+    General,
+    Latin1Swedish,
+    Latin1General,
+    Latin1GeneralCs,
+    Latin1Danish,
+    Latin1German1,
+    Latin1Spanish,
+    /// The latin1 bytes themselves.
+    Latin1Bytes,
+    /// ASCII without case.
+    AsciiUpper,
+    /// The bytes of a character set of its own, two by two.
+    Encoded(Charset),
+    /// The same, but characters of four bytes are behind all others.
+    Gb18030Places,
+    /// Thai: vowels and tones behind the consonants they belong to.
+    Thai,
+    /// latin2_czech_cs: letters, then accents, then case, then what stands between words.
+    CzechOfLatin2(&'static Tailoring),
+    /// A language's own order, by letters alone.
+    PrimaryOf(&'static Tailoring),
+    /// A language's own order on all its levels.
+    Tailored(&'static Tailoring),
+    /// The same, and Hiragana before Katakana.
+    KanaSensitive(&'static Tailoring),
+}
+
+static UCA900: &[u8] = include_bytes!("../weights/uca900.bin");
+static UCA520: &[u8] = include_bytes!("../weights/uca520.bin");
+static UCA400: &[u8] = include_bytes!("../weights/uca400.bin");
+static GENERAL: &[u8] = include_bytes!("../weights/general.bin");
+static LATIN1_SWEDISH: &[u8; 256] = include_bytes!("../weights/latin1_swedish.bin");
+static LATIN1_GENERAL: &[u8; 256] = include_bytes!("../weights/latin1_general.bin");
+static LATIN1_GENERAL_CS: &[u8; 256] = include_bytes!("../weights/latin1_general_cs.bin");
+static LATIN1_DANISH: &[u8; 256] = include_bytes!("../weights/latin1_danish.bin");
+static LATIN1_GERMAN1: &[u8; 256] = include_bytes!("../weights/latin1_german1.bin");
+static LATIN1_SPANISH: &[u8; 256] = include_bytes!("../weights/latin1_spanish.bin");
+
+const LEVELS: usize = 3;
+
+#[derive(Clone, Copy)]
+struct Entry {
+    offset: u32,
+    counts: [u8; LEVELS],
+}
+
+const NO_ENTRY: Entry = Entry { offset: u32::MAX, counts: [0; LEVELS] };
+
+/// Latin letters with and without marks lie below: their weights are at hand.
+pub(crate) const COMMON_CODES: usize = 0x300;
+
+struct Loaded {
+    entries: Vec<Entry>,
+    weights: Vec<u16>,
+    /// Primary weight of a common character; 0 when it has none or several.
+    common: [u16; COMMON_CODES],
+}
+
+pub(crate) fn varint(data: &[u8], at: &mut usize) -> u32 {
+    let (mut value, mut shift) = (0, 0);
+    loop {
+        let byte = data[*at];
+        *at += 1;
+        value |= u32::from(byte & 0x7F) << shift;
+        shift += 7;
+        if byte < 0x80 {
+            return value;
+        }
+    }
+}
+
+fn load(data: &[u8]) -> Loaded {
+    let mut loaded = Loaded { entries: Vec::new(), weights: Vec::new(), common: [0; COMMON_CODES] };
+    let (mut at, mut code) = (0, 0usize);
+    while at < data.len() {
+        code += varint(data, &mut at) as usize;
+        let counts = [data[at] & 15, data[at] >> 4, data[at + 1]];
+        at += 2;
+        let offset = loaded.weights.len() as u32;
+        for _ in 0..counts.iter().sum::<u8>() {
+            let weight = varint(data, &mut at) as u16;
+            loaded.weights.push(weight);
+        }
+        loaded.entries.resize(code, NO_ENTRY);
+        loaded.entries.push(Entry { offset, counts });
+        if code < COMMON_CODES && counts[0] == 1 {
+            loaded.common[code] = loaded.weights[offset as usize];
+        }
+    }
+    loaded
+}
+
+fn uca900() -> &'static Loaded {
+    static TABLE: OnceLock<Loaded> = OnceLock::new();
+    TABLE.get_or_init(|| load(UCA900))
+}
+
+fn uca520() -> &'static Loaded {
+    static TABLE: OnceLock<Loaded> = OnceLock::new();
+    TABLE.get_or_init(|| load(UCA520))
+}
+
+fn uca400() -> &'static Loaded {
+    static TABLE: OnceLock<Loaded> = OnceLock::new();
+    TABLE.get_or_init(|| load(UCA400))
+}
+
+fn general() -> &'static Loaded {
+    static TABLE: OnceLock<Loaded> = OnceLock::new();
+    TABLE.get_or_init(|| {
+        let mut loaded = load(GENERAL);
+        for code in 0..COMMON_CODES {
+            match u8::try_from(code) {
+                Ok(byte @ 0..=0x7F) => loaded.common[code] = byte.to_ascii_uppercase().into(),
+                _ if loaded.explicit(code as u32, 0).is_none() => loaded.common[code] = code as u16,
+                _ => {}
+            }
+        }
+        loaded
+    })
+}
+
+/// The one weight of a common character at the front of `text`, and the character's length.
+#[inline]
+fn weigh_first(common: &[u16; COMMON_CODES], text: &[u8]) -> Option<(u16, usize)> {
+    let (code, length) = match *text {
+        [byte @ 0..=0x7F, ..] => (usize::from(byte), 1),
+        [first @ 0xC2..=0xCB, second, ..] => (usize::from(first & 0x1F) << 6 | usize::from(second & 0x3F), 2),
+        _ => return None,
+    };
+    Some((common[code], length)).filter(|(weight, _)| *weight != 0)
+}
+
+/// The character at the front of `text` and its length; a stray byte counts as a character of its own.
+#[inline]
+pub(crate) fn next_char(text: &[u8]) -> (u32, usize) {
+    let continued = |at: usize| text.get(at).map_or(0, |b| u32::from(b & 0x3F));
+    match text[0] {
+        b @ 0..=0x7F => (u32::from(b), 1),
+        b @ 0xC0..=0xDF if text.len() > 1 => (u32::from(b & 0x1F) << 6 | continued(1), 2),
+        b @ 0xE0..=0xEF if text.len() > 2 => {
+            (u32::from(b & 0x0F) << 12 | continued(1) << 6 | continued(2), 3)
+        }
+        b @ 0xF0..=0xF7 if text.len() > 3 => {
+            (u32::from(b & 7) << 18 | continued(1) << 12 | continued(2) << 6 | continued(3), 4)
+        }
+        b => (u32::from(b), 1),
+    }
+}
+
+impl Loaded {
+    /// The explicit weights of one level.
+    fn explicit(&self, code: u32, level: usize) -> Option<&[u16]> {
+        let entry = self.entries.get(code as usize).filter(|e| e.offset != u32::MAX)?;
+        let start =
+            entry.offset as usize + entry.counts[..level].iter().map(|c| usize::from(*c)).sum::<usize>();
+        Some(&self.weights[start..start + usize::from(entry.counts[level])])
+    }
+}
+
+/// Weights of a character without an entry, by UCA 9.0.0: two primaries in two elements.
+fn implicit900(code: u32, level: usize, push: &mut dyn FnMut(u16)) {
+    match level {
+        1 => return push(0x20),
+        2 => return push(0x02),
+        _ => {}
+    }
+    if (0x17000..=0x18AFF).contains(&code) {
+        push(0xFB00);
+        return push(((code - 0x17000) | 0x8000) as u16);
+    }
+    let base = match code {
+        0x3400..=0x4DB5 | 0x20000..=0x2A6D6 | 0x2A700..=0x2B734 | 0x2B740..=0x2B81D | 0x2B820..=0x2CEA1 => {
+            0xFB80
+        }
+        0x4E00..=0x9FD5 | 0xFA0E..=0xFA29 => 0xFB40,
+        _ => 0xFBC0,
+    };
+    push((base + (code >> 15)) as u16);
+    push((code & 0x7FFF | 0x8000) as u16);
+}
+
+/// As MySQL computes them for UCA 5.2.0, and for 4.0.0 in the basic plane.
+fn implicit520(code: u32, push: &mut dyn FnMut(u16)) {
+    let base = match code {
+        0x4E00..=0x9FA5 => 0xFB40,
+        0x3400..=0x4DB5 => 0xFB80,
+        _ => 0xFBC0,
+    };
+    push((base + (code >> 15)) as u16);
+    push((code & 0x7FFF | 0x8000) as u16);
+}
+
+fn hangul900(table: &Loaded, code: u32, level: usize, push: &mut dyn FnMut(u16)) {
+    let syllable = code - 0xAC00;
+    let jamos = [0x1100 + syllable / 588, 0x1161 + syllable % 588 / 28, 0x11A7 + syllable % 28];
+    let count = if jamos[2] == 0x11A7 { 2 } else { 3 };
+    for jamo in &jamos[..count] {
+        table.explicit(*jamo, level).unwrap_or_default().iter().for_each(|w| push(*w));
+    }
+}
+
+/// A character's bytes, two by two.
+fn encoded(charset: Charset, code: u32, push: &mut dyn FnMut(u16)) {
+    let mut bytes = smallvec::SmallVec::<[u8; 4]>::new();
+    charset.encode_char(char::from_u32(code).unwrap_or('?'), &mut bytes);
+    for pair in bytes.chunks(2) {
+        push(u16::from(pair[0]) << 8 | pair.get(1).map_or(0, |b| u16::from(*b)));
+    }
+}
+
+/// The fourth level of Japanese: Hiragana, then Katakana.
+fn kana(code: u32) -> Option<u16> {
+    match code {
+        0x3041..=0x3096 | 0x309D..=0x309E => Some(2),
+        0x30A1..=0x30FA | 0x30FC..=0x30FE | 0xFF66..=0xFF9D => Some(8),
+        _ => None,
+    }
+}
+
+impl Table {
+    pub(crate) fn levels(self) -> usize {
+        match self {
+            Table::Uca900AsCi => 2,
+            Table::Uca900AsCs => 3,
+            Table::Tailored(tailoring) | Table::CzechOfLatin2(tailoring) => tailoring.levels,
+            Table::KanaSensitive(tailoring) => tailoring.levels + 1,
+            _ => 1,
+        }
+    }
+
+    /// Are the weights the bytes of a character set of its own?
+    pub(crate) fn weighs_bytes(self) -> bool {
+        match self {
+            Table::Encoded(_) | Table::Gb18030Places | Table::Thai => true,
+            Table::PrimaryOf(tailoring) | Table::Tailored(tailoring) => tailoring.base.weighs_bytes(),
+            _ => false,
+        }
+    }
+
+    /// Are the weights single bytes?
+    pub(crate) fn weighs_latin1(self) -> bool {
+        matches!(self, Table::Latin1Bytes | Table::AsciiUpper) || self.latin1().is_some()
+    }
+
+    /// Primary weights of common characters, 0 where one has none or several.
+    fn common(self) -> Option<&'static [u16; COMMON_CODES]> {
+        match self {
+            Table::Uca900Ai => Some(&uca900().common),
+            Table::Uca520 => Some(&uca520().common),
+            Table::Uca400 => Some(&uca400().common),
+            Table::General => Some(&general().common),
+            Table::PrimaryOf(tailoring) => Some(&tailoring.common().weights),
+            _ => None,
+        }
+    }
+
+    fn latin1(self) -> Option<&'static [u8; 256]> {
+        match self {
+            Table::Latin1Swedish => Some(LATIN1_SWEDISH),
+            Table::Latin1General => Some(LATIN1_GENERAL),
+            Table::Latin1GeneralCs => Some(LATIN1_GENERAL_CS),
+            Table::Latin1Danish => Some(LATIN1_DANISH),
+            Table::Latin1German1 => Some(LATIN1_GERMAN1),
+            Table::Latin1Spanish => Some(LATIN1_SPANISH),
+            _ => None,
+        }
+    }
+
+    /// The language that changes the table at a level.
+    fn tailoring(self, level: usize) -> Option<&'static Tailoring> {
+        match self {
+            Table::PrimaryOf(tailoring) | Table::Tailored(tailoring) => Some(tailoring),
+            Table::CzechOfLatin2(tailoring) => Some(tailoring).filter(|_| level < 3),
+            Table::KanaSensitive(tailoring) => Some(tailoring).filter(|t| level < t.levels),
+            _ => None,
+        }
+    }
+
+    /// A text without the characters at its end that a language may weigh together with what follows.
+    pub(crate) fn weighed_for_good(self, text: &[u8]) -> &[u8] {
+        if matches!(self, Table::Thai) {
+            return &text[..text.iter().position(|b| !b.is_ascii()).unwrap_or(text.len())];
+        }
+        let (Some(tailoring), Ok(text)) = (self.tailoring(0), std::str::from_utf8(text)) else { return text };
+        text.trim_end_matches(|c| tailoring.may_continue(c)).as_bytes()
+    }
+
+    /// The weights of a character at a level.
+    pub(crate) fn char_weights(self, code: u32, level: usize, push: &mut dyn FnMut(u16)) {
+        if let Some(tailoring) = self.tailoring(level) {
+            return tailoring.char_weights(code, level, push);
+        }
+        match self {
+            Table::PrimaryOf(_) | Table::Tailored(_) | Table::CzechOfLatin2(_) => {}
+            Table::Encoded(charset) => encoded(charset, code, push),
+            Table::Gb18030Places => match char::from_u32(code).and_then(codec::gb18030_place) {
+                Some(place) => {
+                    push(0xFF00 | (place >> 16) as u16);
+                    push(place as u16);
+                }
+                None => encoded(Charset::Gb18030, code, push),
+            },
+            Table::Thai => {
+                let text = char::from_u32(code).map_or_else(String::new, String::from);
+                whole_text::thai(&text).into_iter().for_each(push);
+            }
+            Table::KanaSensitive(_) => kana(code).into_iter().for_each(push),
+            Table::Uca900Ai | Table::Uca900AsCi | Table::Uca900AsCs => {
+                let table = uca900();
+                match table.explicit(code, level) {
+                    Some(weights) => weights.iter().for_each(|w| push(*w)),
+                    None if (0xAC00..=0xD7A3).contains(&code) => hangul900(table, code, level, push),
+                    None => implicit900(code, level, push),
+                }
+            }
+            Table::Uca400 => match uca400().explicit(code, 0) {
+                Some(weights) => weights.iter().for_each(|w| push(*w)),
+                None if code > 0xFFFF => push(0xFFFD),
+                None => implicit520(code, push),
+            },
+            Table::Uca520 => match uca520().explicit(code, 0) {
+                Some(weights) => weights.iter().for_each(|w| push(*w)),
+                None => implicit520(code, push),
+            },
+            Table::General if code > 0xFFFF => push(0xFFFD),
+            Table::General => match general().explicit(code, 0) {
+                Some(weights) => weights.iter().for_each(|w| push(*w)),
+                None => push(code as u16),
+            },
+            Table::AsciiUpper => push(u16::from((code as u8).to_ascii_uppercase())),
+            Table::Latin1Bytes
+            | Table::Latin1Swedish
+            | Table::Latin1General
+            | Table::Latin1GeneralCs
+            | Table::Latin1Danish
+            | Table::Latin1German1
+            | Table::Latin1Spanish => {
+                let byte = char::from_u32(code).and_then(crate::types::charset::latin1_byte).unwrap_or(b'?');
+                push(u16::from(self.latin1().map_or(byte, |table| table[usize::from(byte)])));
+            }
+        }
+    }
+
+    /// The weight of a space, which pads shorter texts.
+    fn space(self, level: usize) -> u16 {
+        let mut weight = 0;
+        self.char_weights(0x20, level, &mut |w| weight = w);
+        weight
+    }
+
+    /// Are shorter texts filled up with spaces, where the collation ignores trailing ones? Otherwise they are cut off.
+    pub(crate) fn pads(self) -> bool {
+        !matches!(self, Table::CzechOfLatin2(_))
+    }
+
+    /// Compares two texts.
+    #[must_use]
+    pub fn compare(self, a: &[u8], b: &[u8], pad: bool) -> Ordering {
+        let pad = pad && self.pads();
+        let (mut a, mut b) = (a, b);
+        if let Some(common) = self.common() {
+            // The equal beginning, as far as both have common characters with one weight each.
+            while let (Some((x, x_length)), Some((y, y_length))) =
+                (weigh_first(common, a), weigh_first(common, b))
+            {
+                if x != y {
+                    // Nothing that follows changes a primary weight, except of characters that begin a contraction: they have none here.
+                    return x.cmp(&y);
+                }
+                (a, b) = (&a[x_length..], &b[y_length..]);
+            }
+            if a.is_empty() && b.is_empty() {
+                return Ordering::Equal;
+            }
+        }
+        for level in 0..self.levels() {
+            let order = self.compare_level(a, b, level, pad);
+            if order != Ordering::Equal {
+                return order;
+            }
+        }
+        Ordering::Equal
+    }
+
+    fn compare_level(self, a: &[u8], b: &[u8], level: usize, pad: bool) -> Ordering {
+        let mut left = Weights::new(self, level, a);
+        let mut right = Weights::new(self, level, b);
+        let space = if pad { self.space(level) } else { 0 };
+        loop {
+            match (left.next(), right.next()) {
+                (None, None) => return Ordering::Equal,
+                (x, y) => {
+                    let order = x.unwrap_or(space).cmp(&y.unwrap_or(space));
+                    if order != Ordering::Equal {
+                        return order;
+                    }
+                }
+            }
+        }
+    }
+
+    /// Appends the sort key: big-endian weights, levels separated by a zero weight. With `pad`, the text's trailing spaces were cut.
+    pub fn sort_key_into(self, text: &[u8], pad: bool, out: &mut Vec<u8>) {
+        if pad && self.pads() {
+            for level in 0..self.levels() {
+                let push = |weight: u16, out: &mut Vec<u8>| out.extend_from_slice(&weight.to_be_bytes());
+                super::push_padded(Weights::new(self, level, text), self.space(level), out, push);
+            }
+            return;
+        }
+        for level in 0..self.levels() {
+            if level > 0 {
+                out.extend_from_slice(&[0, 0]);
+            }
+            self.level_key_into(text, level, out);
+        }
+    }
+
+    /// Appends the weights of one level.
+    pub fn level_key_into(self, text: &[u8], level: usize, out: &mut Vec<u8>) {
+        let contracts = self.tailoring(level).is_some_and(|t| !t.common().is_simple);
+        match self.common().filter(|_| level == 0 && !contracts) {
+            Some(common) if text.is_ascii() => {
+                let start = out.len();
+                out.resize(start + 2 * text.len(), 0);
+                let mut has_ignored = false;
+                for (place, byte) in out[start..].chunks_exact_mut(2).zip(text) {
+                    let weight = common[usize::from(*byte & 0x7f)];
+                    has_ignored |= weight == 0;
+                    place.copy_from_slice(&weight.to_be_bytes());
+                }
+                if has_ignored {
+                    out.truncate(start);
+                    let weights = text.iter().map(|byte| common[usize::from(*byte)]);
+                    weights.filter(|w| *w != 0).for_each(|w| out.extend_from_slice(&w.to_be_bytes()));
+                }
+            }
+            _ => Weights::new(self, level, text).for_each(|w| out.extend_from_slice(&w.to_be_bytes())),
+        }
+    }
+}
+
+/// The weights of a text at one level, in order.
+struct Weights<'a> {
+    table: Table,
+    tailoring: Option<&'static Tailoring>,
+    level: usize,
+    text: &'a [u8],
+    pending: smallvec::SmallVec<[u16; 8]>,
+    at: usize,
+}
+
+impl<'a> Weights<'a> {
+    fn new(table: Table, level: usize, text: &'a [u8]) -> Weights<'a> {
+        let whole = |pending: Vec<u16>| Weights {
+            table,
+            tailoring: None,
+            level,
+            text: &[],
+            pending: pending.into(),
+            at: 0,
+        };
+        let utf8 = || std::str::from_utf8(text).unwrap_or_default();
+        match table {
+            Table::Thai => return whole(whole_text::thai(utf8())),
+            Table::CzechOfLatin2(tailoring) => return whole(whole_text::czech(tailoring, utf8(), level)),
+            _ => {}
+        }
+        Weights {
+            table,
+            tailoring: table.tailoring(level),
+            level,
+            text,
+            pending: smallvec::SmallVec::new(),
+            at: 0,
+        }
+    }
+}
+
+impl Iterator for Weights<'_> {
+    type Item = u16;
+
+    fn next(&mut self) -> Option<u16> {
+        while self.at >= self.pending.len() {
+            if self.text.is_empty() {
+                return None;
+            }
+            self.pending.clear();
+            self.at = 0;
+            if let Some(tailoring) = self.tailoring
+                && let Some((weights, len)) = tailoring.contraction(self.text)
+            {
+                self.pending.extend_from_slice(weights.level(self.level));
+                self.text = &self.text[len..];
+                continue;
+            }
+            let (code, len) = next_char(self.text);
+            self.text = &self.text[len..];
+            let pending = &mut self.pending;
+            self.table.char_weights(code, self.level, &mut |w| pending.push(w));
+        }
+        self.at += 1;
+        Some(self.pending[self.at - 1])
+    }
+}
+
+/// Do two characters have the same weights on every level?
+#[must_use]
+pub fn char_weights_equal(table: Table, a: char, b: char) -> bool {
+    (0..table.levels()).all(|level| {
+        let weights = |c: char| {
+            let mut found = smallvec::SmallVec::<[u16; 8]>::new();
+            table.char_weights(c as u32, level, &mut |w| found.push(w));
+            found
+        };
+        weights(a) == weights(b)
+    })
+}

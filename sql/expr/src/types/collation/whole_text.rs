@@ -1,0 +1,70 @@
+//! Orders in which a character's weight depends on the text around it.
+
+use super::tailoring::Tailoring;
+use crate::types::charset::Charset;
+
+const CONSONANTS: std::ops::RangeInclusive<u8> = 0xA1..=0xCE;
+/// Vowels that are written before the consonant which they follow.
+const LEADING_VOWELS: std::ops::RangeInclusive<u8> = 0xE0..=0xE4;
+/// Signs above letters, by their weight.
+const SIGNS: [u8; 6] = [0xEC, 0xE7, 0xE8, 0xE9, 0xEA, 0xEB];
+
+/// The weights of tis620_thai_ci: a leading vowel changes places with its consonant, and signs go to the end, where they tell how far in front they
+/// stood. Where several signs go there, the text does not move up for the later ones, and MySQL's order is what comes of that.
+pub fn thai(text: &str) -> Vec<u16> {
+    let mut bytes = Charset::Tis620.encode(text).into_owned();
+    let last = bytes.len().saturating_sub(1);
+    let (mut at, mut left, mut place) = (0, bytes.len(), 0xF8u8);
+    while left > 0 {
+        let byte = bytes[at];
+        if CONSONANTS.contains(&byte) || byte.is_ascii() {
+            place = place.wrapping_sub(8);
+        }
+        if let Some(sign) = SIGNS.iter().position(|sign| *sign == byte) {
+            bytes.copy_within(at + 1..at + left, at);
+            bytes[last] = place.wrapping_add(sign as u8 + 1);
+            left -= 1;
+            continue;
+        }
+        if left > 1 && LEADING_VOWELS.contains(&byte) && CONSONANTS.contains(&bytes[at + 1]) {
+            bytes.swap(at, at + 1);
+            (at, left) = (at + 2, left - 2);
+            continue;
+        }
+        if byte.is_ascii() {
+            bytes[at] = if byte == 0 { b' ' } else { byte.to_ascii_lowercase() };
+        }
+        (at, left) = (at + 1, left - 1);
+    }
+    bytes.into_iter().map(|byte| u16::from(byte) << 8).collect()
+}
+
+/// The weight of a space on the first three levels of latin2_czech_cs; several count as one.
+const GAP: u16 = 2;
+
+/// The weights of latin2_czech_cs on a level: letters, accents, case, all characters. Where there is no letter there is nothing but on the last one.
+pub fn czech(tailoring: &Tailoring, text: &str, level: usize) -> Vec<u16> {
+    let mut out: Vec<u16> = Vec::new();
+    // Both are gaps, and none counts at the end.
+    let mut rest = text.trim_end_matches([' ', '\t']);
+    while let Some(first) = rest.chars().next() {
+        let (mut letter, mut weight) = (Vec::new(), Vec::new());
+        match tailoring.contraction(rest.as_bytes()) {
+            Some((weights, length)) => {
+                letter.extend_from_slice(weights.level(0));
+                weight.extend_from_slice(weights.level(level.min(2)));
+                rest = &rest[length..];
+            }
+            None => {
+                tailoring.char_weights(first as u32, 0, &mut |w| letter.push(w));
+                tailoring.char_weights(first as u32, level.min(2), &mut |w| weight.push(w));
+                rest = &rest[first.len_utf8()..];
+            }
+        }
+        let counts = level == 3 || !letter.is_empty();
+        if counts && !(weight == [GAP] && out.last() == Some(&GAP)) {
+            out.append(&mut weight);
+        }
+    }
+    out
+}

@@ -1,0 +1,190 @@
+//! JSON documents: a tree to build and change them, a binary form to keep them and to find members without reading the rest, their text,
+//! paths, and their order.
+
+mod binary;
+mod order;
+mod parse;
+mod path;
+mod print;
+pub mod scalar;
+pub mod schema;
+pub mod size;
+
+use std::cmp::Ordering;
+
+pub use binary::View;
+pub use order::sort_key;
+pub use parse::{BadText, parse, parse_as_written};
+pub use path::{Index, Leg, Path};
+pub use print::{pretty, quoted};
+
+use crate::error::{Error, Result};
+use crate::types::format::{bit_bytes, to_text};
+use crate::types::{Datum, Decimal, Duration, FieldType, MysqlType, Time};
+
+/// A document or a part of one.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Json {
+    Null,
+    Bool(bool),
+    Int(i64),
+    UInt(u64),
+    Double(f64),
+    Decimal(Decimal),
+    String(String),
+    Date(Time),
+    DateTime(Time),
+    Time(Duration),
+    /// Bytes of a type without a form of its own, with MySQL's number of it.
+    Opaque(u8, Vec<u8>),
+    Array(Vec<Json>),
+    /// By length of the name, then by its bytes; none twice.
+    Object(Vec<(String, Json)>),
+}
+
+/// The order in which members are kept.
+pub fn name_order(a: &str, b: &str) -> Ordering {
+    a.len().cmp(&b.len()).then_with(|| a.as_bytes().cmp(b.as_bytes()))
+}
+
+impl Json {
+    /// An object; of members with one name the last counts.
+    #[must_use]
+    pub fn object(mut members: Vec<(String, Json)>) -> Json {
+        members.sort_by(|a, b| name_order(&a.0, &b.0));
+        let mut kept: Vec<(String, Json)> = Vec::with_capacity(members.len());
+        for member in members {
+            match kept.last_mut() {
+                Some(last) if last.0 == member.0 => *last = member,
+                _ => kept.push(member),
+            }
+        }
+        Json::Object(kept)
+    }
+
+    /// What a value becomes as a part of a document: texts are strings, not documents.
+    #[must_use]
+    pub fn of(value: &Datum, ty: &FieldType) -> Json {
+        match value {
+            Datum::Null => Json::Null,
+            Datum::Int(v) if ty.boolean => Json::Bool(*v != 0),
+            Datum::Int(v) => Json::Int(*v),
+            Datum::UInt(_) if matches!(ty.tp, MysqlType::Enum | MysqlType::Set) => {
+                Json::String(to_text(value, ty))
+            }
+            Datum::UInt(v) if ty.tp == MysqlType::Bit => Json::Opaque(type_number(ty.tp), bit_bytes(ty, *v)),
+            Datum::UInt(v) => Json::UInt(*v),
+            Datum::Double(v) => Json::Double(*v),
+            Datum::Decimal(v) => Json::Decimal(*v),
+            Datum::String(v) => Json::String(v.clone()),
+            Datum::Bytes(v) if ty.tp == MysqlType::Json => View::new(v).to_tree(),
+            Datum::Bytes(v) => Json::Opaque(type_number(ty.tp), v.clone()),
+            Datum::Time(v) if ty.tp == MysqlType::Date => Json::Date(*v),
+            Datum::Time(v) => Json::DateTime(*v),
+            Datum::Duration(v) => Json::Time(*v),
+        }
+    }
+
+    /// JSON_TYPE().
+    #[must_use]
+    pub fn type_name(&self) -> &'static str {
+        match self {
+            Json::Null => "NULL",
+            Json::Bool(_) => "BOOLEAN",
+            Json::Int(_) => "INTEGER",
+            Json::UInt(_) => "UNSIGNED INTEGER",
+            Json::Double(_) => "DOUBLE",
+            Json::Decimal(_) => "DECIMAL",
+            Json::String(_) => "STRING",
+            Json::Date(_) => "DATE",
+            Json::DateTime(_) => "DATETIME",
+            Json::Time(_) => "TIME",
+            Json::Opaque(16, _) => "BIT",
+            Json::Opaque(15 | 249..=254, _) => "BLOB",
+            Json::Opaque(..) => "OPAQUE",
+            Json::Array(_) => "ARRAY",
+            Json::Object(_) => "OBJECT",
+        }
+    }
+
+    /// Levels: a scalar has one.
+    #[must_use]
+    pub fn depth(&self) -> usize {
+        let inner = match self {
+            Json::Array(elements) => elements.iter().map(Json::depth).max(),
+            Json::Object(members) => members.iter().map(|(_, value)| value.depth()).max(),
+            _ => None,
+        };
+        1 + inner.unwrap_or(0)
+    }
+
+    /// Elements of an array, members of an object, or 1.
+    #[must_use]
+    pub fn length(&self) -> usize {
+        match self {
+            Json::Array(elements) => elements.len(),
+            Json::Object(members) => members.len(),
+            _ => 1,
+        }
+    }
+
+    /// As a column keeps it.
+    #[must_use]
+    pub fn to_bytes(&self) -> Vec<u8> {
+        let mut out = Vec::new();
+        binary::encode(self, &mut out);
+        out
+    }
+}
+
+/// The error of a text that is no document.
+#[must_use]
+pub fn bad_text(bad: BadText, argument: usize, function: &'static str) -> Error {
+    match bad {
+        BadText::At(message, position) => {
+            Error::InvalidJson { argument, function, message: message.to_owned(), position }
+        }
+        BadText::TooDeep => {
+            Error::Json { code: 3157, message: "The JSON document exceeds the maximum depth.".to_owned() }
+        }
+    }
+}
+
+/// The error of a text that is no path, with the place around which it is wrong.
+#[must_use]
+pub fn bad_path(position: usize) -> Error {
+    let message = "Invalid JSON path expression. The error is around character position";
+    Error::Json { code: 3143, message: format!("{message} {position}.") }
+}
+
+/// CAST(… AS JSON): a text is a document, everything else a part of one.
+pub fn cast(value: &Datum, from: &FieldType) -> Result<Datum> {
+    let document = match value {
+        Datum::String(text) if from.is_string() => {
+            parse(text).map_err(|bad| bad_text(bad, 1, "cast_as_json"))?
+        }
+        other => Json::of(other, from),
+    };
+    Ok(Datum::Bytes(document.to_bytes()))
+}
+
+/// The text of a stored document.
+#[must_use]
+pub fn to_string(stored: &[u8]) -> String {
+    View::new(stored).to_tree().to_string()
+}
+
+/// MySQL's number of a type whose values are bytes.
+fn type_number(tp: MysqlType) -> u8 {
+    match tp {
+        MysqlType::Bit => 16,
+        MysqlType::TinyBlob => 249,
+        MysqlType::MediumBlob => 250,
+        MysqlType::LongBlob => 251,
+        MysqlType::Blob => 252,
+        MysqlType::Char => 254,
+        MysqlType::Geometry => 255,
+        MysqlType::Vector => 242,
+        _ => 15,
+    }
+}

@@ -1,0 +1,108 @@
+//! Texts of statements as they may be kept: without passwords.
+
+use std::borrow::Cow;
+
+use rutile_parser::lexer::{Lexer, Tok};
+
+const SECRET: &[u8] = b"'<secret>'";
+
+/// Whether a text has this word, in any case.
+fn mentions(text: &[u8], word: &[u8]) -> bool {
+    let (lower, upper) = (word[0].to_ascii_lowercase(), word[0].to_ascii_uppercase());
+    memchr::memchr2_iter(lower, upper, text)
+        .any(|at| text.get(at..at + word.len()).is_some_and(|found| found.eq_ignore_ascii_case(word)))
+}
+
+/// The text with `'<secret>'` in place of every password: what stands behind IDENTIFIED, and behind PASSWORD in a statement about
+/// accounts or servers. It need not be a statement that can be parsed. A string that is such a statement itself is a secret as a whole.
+pub fn masked(text: &[u8]) -> Cow<'_, [u8]> {
+    if !mentions(text, b"identified") && !mentions(text, b"password") && !mentions(text, b"://") {
+        return Cow::Borrowed(text);
+    }
+    let mut lexer = Lexer::new(text, false, true);
+    let (mut out, mut copied) = (Vec::with_capacity(text.len()), 0);
+    // Whether the verb changes rows or reads them: there a column may have such a name.
+    let mut about_rows = None;
+    let mut identified = false;
+    let mut announced = false;
+    // `SET PASSWORD FOR user = …`
+    let mut names_user = false;
+    loop {
+        let token = lexer.next_token();
+        let word = &text[token.start..token.end];
+        let is = |names: &[&str]| names.iter().any(|name| name.as_bytes().eq_ignore_ascii_case(word));
+        match token.kind {
+            Tok::Eof => break,
+            Tok::Word => {
+                let rows =
+                    ["SELECT", "INSERT", "UPDATE", "DELETE", "REPLACE", "WITH", "TABLE", "VALUES", "CALL"];
+                let about_rows = *about_rows.get_or_insert_with(|| is(&rows));
+                identified |= is(&["IDENTIFIED"]);
+                names_user |= announced && is(&["FOR"]);
+                announced = !about_rows && mentions(word, b"password")
+                    || identified && is(&["BY", "AS", "REPLACE"])
+                    || (announced || names_user) && is(&["TO", "REPLACE"]);
+            }
+            // The rest of a text that breaks off within a string.
+            Tok::Str | Tok::Error if announced || mentions(word, b"identified") => {
+                out.extend_from_slice(&text[copied..token.start]);
+                out.extend_from_slice(SECRET);
+                copied = token.end;
+            }
+            // The credentials of a bucket.
+            Tok::Str | Tok::Error if about_rows == Some(false) && mentions(word, b"://") => {
+                if let Some(at) = memchr::memchr(b'?', word) {
+                    out.extend_from_slice(&text[copied..=token.start + at]);
+                    out.extend_from_slice(&SECRET[1..]);
+                    copied = token.end;
+                }
+            }
+            Tok::Eq => announced |= names_user,
+            Tok::Comma => announced = false,
+            Tok::Semicolon => (about_rows, identified, announced, names_user) = (None, false, false, false),
+            _ => {}
+        }
+        if token.kind == Tok::Error {
+            break;
+        }
+    }
+    out.extend_from_slice(&text[copied..]);
+    Cow::Owned(out)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn passwords_are_replaced_and_nothing_else() {
+        let cases = [
+            ("CREATE USER a@'h' IDENTIFIED BY 'pw'", "CREATE USER a@'h' IDENTIFIED BY '<secret>'"),
+            (
+                "alter user a identified with mysql_native_password as '*hash' comment 'c'",
+                "alter user a identified with mysql_native_password as '<secret>' comment 'c'",
+            ),
+            (
+                "ALTER USER a IDENTIFIED BY 'new' REPLACE 'old', b IDENTIFIED BY \"x\"",
+                "ALTER USER a IDENTIFIED BY '<secret>' REPLACE '<secret>', b IDENTIFIED BY '<secret>'",
+            ),
+            ("SET PASSWORD = 'pw'", "SET PASSWORD = '<secret>'"),
+            ("SET PASSWORD FOR 'a' = 'pw'", "SET PASSWORD FOR 'a' = '<secret>'"),
+            ("SET PASSWORD FOR 'a' TO 'pw'", "SET PASSWORD FOR 'a' TO '<secret>'"),
+            (
+                "SET PASSWORD FOR 'a'@'h' = PASSWORD('pw') REPLACE 'old'",
+                "SET PASSWORD FOR 'a'@'h' = PASSWORD('<secret>') REPLACE '<secret>'",
+            ),
+            ("PREPARE s FROM 'create user a identified by \"pw\"'", "PREPARE s FROM '<secret>'"),
+            ("CREATE USER a IDENTIFIED BY 'broken", "CREATE USER a IDENTIFIED BY '<secret>'"),
+            ("UPDATE u SET password = 'x' WHERE a = 'b'", "UPDATE u SET password = 'x' WHERE a = 'b'"),
+            (
+                "CHANGE REPLICATION SOURCE TO SOURCE_PASSWORD = 'pw', SOURCE_HOST = 'h'",
+                "CHANGE REPLICATION SOURCE TO SOURCE_PASSWORD = '<secret>', SOURCE_HOST = 'h'",
+            ),
+        ];
+        for (text, expected) in cases {
+            assert_eq!(String::from_utf8_lossy(&masked(text.as_bytes())), expected);
+        }
+    }
+}

@@ -1,0 +1,336 @@
+//! Function calls, casts and windows. MySQL makes one function of several that mean the same.
+
+use std::fmt::Write;
+
+use super::{BinaryOp, Expr, Names, Printer, quoted, quoted_name};
+use crate::ast::{
+    DataType, Frame, FrameBound, FrameUnit, Function, IntervalUnit, JsonOtherwise, Literal, OrderItem, Over,
+    TrimSide, TypeName, Window,
+};
+
+/// Functions with another name in canonical texts.
+const OTHER_NAMES: &[(&str, &str)] = &[
+    ("current_date", "curdate"),
+    ("current_time", "curtime"),
+    ("current_timestamp", "now"),
+    ("localtime", "now"),
+    ("localtimestamp", "now"),
+    ("substring", "substr"),
+    ("mid", "substr"),
+    ("lcase", "lower"),
+    ("ucase", "upper"),
+    ("ceil", "ceiling"),
+    ("power", "pow"),
+    ("atan2", "atan"),
+    ("octet_length", "length"),
+    ("character_length", "char_length"),
+    ("day", "dayofmonth"),
+    ("schema", "database"),
+    ("session_user", "user"),
+    ("system_user", "user"),
+    ("stddev", "std"),
+    ("stddev_pop", "std"),
+    ("var_pop", "variance"),
+];
+
+impl Printer<'_> {
+    /// The forms that are functions with a syntax of their own.
+    pub(super) fn call(&self, expr: &Expr) -> Option<String> {
+        Some(match expr {
+            Expr::Function(function) => self.function(function)?,
+            Expr::Interval { value, unit } => self.interval(value, *unit)?,
+            Expr::Unit(unit) => unit.name().to_owned(),
+            Expr::Collate { expr, collation } => format!("({} collate {collation})", self.expr(expr)?),
+            Expr::ConvertUsing { expr, charset } => format!("convert({} using {charset})", self.expr(expr)?),
+            Expr::Cast { expr, ty, array } => {
+                let array = if *array { " array" } else { "" };
+                format!("cast({} as {}{array})", self.expr(expr)?, self.cast_type(ty, array.is_empty())?)
+            }
+            Expr::Extract { unit, expr } => {
+                format!("extract({} from {})", unit.name().to_lowercase(), self.expr(expr)?)
+            }
+            Expr::Trim { side, what, from } => {
+                let side = match side {
+                    TrimSide::Both => "",
+                    TrimSide::Leading => "leading ",
+                    TrimSide::Trailing => "trailing ",
+                };
+                match what {
+                    Some(what) => format!("trim({side}{} from {})", self.expr(what)?, self.expr(from)?),
+                    None if side.is_empty() => format!("trim({})", self.expr(from)?),
+                    None => format!("trim({side}from {})", self.expr(from)?),
+                }
+            }
+            Expr::Char { args, charset } => {
+                let charset = charset.as_ref().map(|name| format!(" using {name}")).unwrap_or_default();
+                format!("char({}{charset})", self.list(args)?)
+            }
+            Expr::MemberOf { expr, array } => {
+                format!("{} member of ({})", self.expr(expr)?, self.expr(array)?)
+            }
+            Expr::JsonValue(value) => {
+                let mut text =
+                    format!("json_value({}, {}", self.expr(&value.document)?, self.text(&value.path));
+                let returning = match &value.returning {
+                    Some(ty) => self.cast_type(ty, false)?,
+                    None => "char(512)".to_owned(),
+                };
+                let _ = write!(text, " returning {returning}");
+                text.push_str(&self.otherwise(&value.on_empty, "empty")?);
+                text.push_str(&self.otherwise(&value.on_error, "error")?);
+                text.push(')');
+                text
+            }
+            Expr::Default(Some(name)) => format!("default({})", self.column(name)?),
+            Expr::SystemVar { .. } | Expr::UserVar(_) | Expr::Assign { .. } | Expr::Param(_) => return None,
+            _ => return None,
+        })
+    }
+
+    /// A text as a literal.
+    pub(super) fn text(&self, text: &str) -> String {
+        self.literal(&Literal::str(text))
+    }
+
+    /// ` default … on empty`; nothing for NULL.
+    pub(super) fn otherwise(&self, otherwise: &JsonOtherwise, on: &str) -> Option<String> {
+        Some(match otherwise {
+            JsonOtherwise::Null => String::new(),
+            JsonOtherwise::Error => format!(" error on {on}"),
+            JsonOtherwise::Default(value) => format!(" default {} on {on}", self.expr(value)?),
+        })
+    }
+
+    fn interval(&self, value: &Expr, unit: IntervalUnit) -> Option<String> {
+        Some(format!("interval {} {}", self.expr(value)?, unit.name().to_lowercase()))
+    }
+
+    fn function(&self, function: &Function) -> Option<String> {
+        if function.schema.is_some() {
+            return None;
+        }
+        let written = function.name.to_lowercase();
+        if function.over.is_none()
+            && !function.distinct
+            && let Some(text) = self.other_form(&written, function)
+        {
+            return text;
+        }
+        let name =
+            OTHER_NAMES.iter().find(|(other, _)| *other == written).map_or(&*written, |(_, name)| name);
+        let mut text = format!("{name}(");
+        if function.distinct && !matches!(name, "min" | "max") {
+            text.push_str("distinct ");
+        }
+        match function.star {
+            true => text.push('0'),
+            false => text.push_str(&self.list(&function.args)?),
+        }
+        if name == "group_concat" {
+            self.concatenation(function, &mut text)?;
+        }
+        text.push(')');
+        match &function.over {
+            None => {}
+            Some(Over::Name(name)) => {
+                let _ = write!(text, " OVER {}", quoted_name(name));
+            }
+            Some(Over::Window(window)) => {
+                let _ = write!(text, " OVER {} ", self.window(window)?);
+            }
+        }
+        Some(text)
+    }
+
+    /// Functions that are written as another expression; `None` for the others.
+    fn other_form(&self, name: &str, function: &Function) -> Option<Option<String>> {
+        let args = &function.args[..];
+        let digits = match self.names {
+            Names::Resolved(meanings) => meanings.digits(function),
+            _ => Some(0),
+        };
+        let digits = digits.map(|digits| if digits == 0 { String::new() } else { format!("({digits})") });
+        let one = |text: &str| {
+            let arg = self.expr(args.first()?)?;
+            Some(text.replace("{}", &arg))
+        };
+        Some(match (name, args) {
+            ("mod", [a, b]) => self.binary(BinaryOp::Mod, a, b),
+            ("isnull", [_]) => one("({} is null)"),
+            ("weight_string", [text, length]) => {
+                let parts = (self.expr(text), self.expr(length));
+                parts.0.zip(parts.1).map(|(text, length)| format!("weight_string({text} as char({length}))"))
+            }
+            ("date", [_]) => one("cast({} as date)"),
+            ("time", [_]) => one(&format!("cast({{}} as time{})", digits?)),
+            ("timestamp", [_]) => one(&format!("cast({{}} as datetime{})", digits?)),
+            ("weekofyear", [_]) => one("week({},3)"),
+            ("week", [_]) => one("week({},0)"),
+            ("yearweek", [_]) => one("yearweek({},0)"),
+            ("round", [_]) => one("round({},0)"),
+            ("bin", [_]) => one("conv({},10,2)"),
+            ("oct", [_]) => one("conv({},10,8)"),
+            ("datediff", [a, b]) => {
+                self.expr(a).and_then(|a| Some(format!("(to_days({a}) - to_days({}))", self.expr(b)?)))
+            }
+            ("instr", [text, part]) => {
+                self.expr(text).and_then(|text| Some(format!("locate({},{text})", self.expr(part)?)))
+            }
+            ("from_unixtime", [time, format]) => self
+                .expr(time)
+                .and_then(|time| Some(format!("date_format(from_unixtime({time}),{})", self.expr(format)?))),
+            ("date_add" | "adddate" | "date_sub" | "subdate", [date, amount]) => {
+                let sign = if name.ends_with("sub") || name.starts_with("sub") { '-' } else { '+' };
+                let amount = match amount {
+                    Expr::Interval { value, unit } => self.interval(value, *unit),
+                    days => self.interval(days, IntervalUnit::Day),
+                };
+                amount.and_then(|amount| Some(format!("({} {sign} {amount})", self.expr(date)?)))
+            }
+            ("timestampadd", [Expr::Unit(unit), amount, date]) => self
+                .interval(amount, *unit)
+                .and_then(|amount| Some(format!("({} + {amount})", self.expr(date)?))),
+            ("get_format", [Expr::Literal(Literal::Str { value, .. }), style]) => {
+                let kind = String::from_utf8_lossy(value).to_uppercase();
+                self.expr(style).map(|style| format!("get_format({kind}, {style})"))
+            }
+            _ => return None,
+        })
+    }
+
+    /// ORDER BY and SEPARATOR of GROUP_CONCAT.
+    fn concatenation(&self, function: &Function, text: &mut String) -> Option<()> {
+        for (place, key) in function.order_by.iter().enumerate() {
+            let before = if place == 0 { " order by " } else { "," };
+            let order = if key.desc { "DESC" } else { "ASC" };
+            let _ = write!(text, "{before}{} {order}", self.expr(&key.expr)?);
+        }
+        let separator = function.separator.as_deref().unwrap_or(b",");
+        let _ = write!(text, " separator {}", quoted(&String::from_utf8_lossy(separator)));
+        Some(())
+    }
+
+    /// `(… PARTITION BY … ORDER BY … ROWS …)`
+    pub(super) fn window(&self, window: &Window) -> Option<String> {
+        let mut text = "(".to_owned();
+        if let Some(base) = &window.base {
+            let _ = write!(text, "{} ", quoted_name(base));
+        }
+        if !window.partition_by.is_empty() {
+            let _ = write!(text, "PARTITION BY {} ", self.list(&window.partition_by)?);
+        }
+        if !window.order_by.is_empty() {
+            let key = |key: &OrderItem| {
+                Some(format!("{}{}", self.expr(&key.expr)?, if key.desc { " desc" } else { "" }))
+            };
+            let keys = window.order_by.iter().map(key).collect::<Option<Vec<_>>>()?;
+            let _ = write!(text, "ORDER BY {} ", keys.join(","));
+        }
+        match &window.frame {
+            Some(frame) => text.push_str(&self.frame(frame)?),
+            None if window.base.is_some() && text.ends_with("` ") => drop(text.pop()),
+            None => {}
+        }
+        text.push(')');
+        Some(text)
+    }
+
+    fn frame(&self, frame: &Frame) -> Option<String> {
+        let unit = match frame.unit {
+            FrameUnit::Rows => "ROWS",
+            FrameUnit::Range => "RANGE",
+        };
+        let bound = |bound: &FrameBound| {
+            Some(match bound {
+                FrameBound::UnboundedPreceding => "UNBOUNDED PRECEDING".to_owned(),
+                FrameBound::Preceding(value) => format!("{} PRECEDING", self.expr(value)?),
+                FrameBound::CurrentRow => "CURRENT ROW".to_owned(),
+                FrameBound::Following(value) => format!("{} FOLLOWING", self.expr(value)?),
+                FrameBound::UnboundedFollowing => "UNBOUNDED FOLLOWING".to_owned(),
+            })
+        };
+        Some(format!("{unit} BETWEEN {} AND {}", bound(&frame.start)?, bound(&frame.end)?))
+    }
+
+    /// The type in CAST; `charset`: whether texts say theirs.
+    fn cast_type(&self, ty: &DataType, charset: bool) -> Option<String> {
+        let length = ty.length.map(|length| format!("({length})")).unwrap_or_default();
+        Some(match ty.name {
+            TypeName::Signed => "signed".to_owned(),
+            TypeName::Unsigned => "unsigned".to_owned(),
+            TypeName::Binary | TypeName::VarBinary => format!("char{length} charset binary"),
+            TypeName::Char | TypeName::VarChar if !charset && ty.charset.is_none() => {
+                format!("char{length}")
+            }
+            TypeName::Char | TypeName::VarChar => {
+                format!("char{length} charset {}", ty.charset.as_deref().unwrap_or(self.charset))
+            }
+            TypeName::Decimal => {
+                format!("decimal({},{})", ty.length.unwrap_or(10), ty.decimals.unwrap_or(0))
+            }
+            TypeName::Date => "date".to_owned(),
+            TypeName::Time => format!("time{length}"),
+            TypeName::DateTime | TypeName::Timestamp => format!("datetime{length}"),
+            TypeName::Year => "year".to_owned(),
+            TypeName::Double => "double".to_owned(),
+            TypeName::Float => "float".to_owned(),
+            TypeName::Json => "json".to_owned(),
+            _ => return None,
+        })
+    }
+
+    /// The type of a column of JSON_TABLE.
+    pub(super) fn column_type(&self, ty: &DataType) -> Option<String> {
+        let name = match ty.name {
+            TypeName::TinyInt | TypeName::Bool => "tinyint",
+            TypeName::SmallInt => "smallint",
+            TypeName::MediumInt => "mediumint",
+            TypeName::Int => "int",
+            TypeName::BigInt => "bigint",
+            TypeName::Decimal => "decimal",
+            TypeName::Float => "float",
+            TypeName::Double => "double",
+            TypeName::Bit => "bit",
+            TypeName::Date => "date",
+            TypeName::Time => "time",
+            TypeName::DateTime => "datetime",
+            TypeName::Timestamp => "timestamp",
+            TypeName::Year => "year",
+            TypeName::Char => "char",
+            TypeName::VarChar => "varchar",
+            TypeName::TinyText => "tinytext",
+            TypeName::Text => "text",
+            TypeName::MediumText => "mediumtext",
+            TypeName::LongText => "longtext",
+            TypeName::Binary => "binary",
+            TypeName::VarBinary => "varbinary",
+            TypeName::TinyBlob => "tinyblob",
+            TypeName::Blob => "blob",
+            TypeName::MediumBlob => "mediumblob",
+            TypeName::LongBlob => "longblob",
+            TypeName::Json => "json",
+            TypeName::Enum | TypeName::Set => {
+                let name = if ty.name == TypeName::Enum { "enum" } else { "set" };
+                let members: Vec<String> =
+                    ty.elems.iter().map(|member| quoted(&String::from_utf8_lossy(member))).collect();
+                return Some(format!("{name}({})", members.join(",")));
+            }
+            _ => return None,
+        };
+        let mut text = match (ty.length, ty.decimals) {
+            (Some(length), Some(decimals)) => format!("{name}({length},{decimals})"),
+            (Some(length), None) if ty.name == TypeName::Decimal => format!("{name}({length},0)"),
+            (Some(length), None) => format!("{name}({length})"),
+            _ => name.to_owned(),
+        };
+        if ty.unsigned {
+            text.push_str(" unsigned");
+        }
+        let is_text = matches!(ty.name, TypeName::Char | TypeName::VarChar)
+            || matches!(name, "tinytext" | "text" | "mediumtext" | "longtext");
+        if is_text {
+            let _ = write!(text, " character set {}", ty.charset.as_deref().unwrap_or(self.charset));
+        }
+        Some(text)
+    }
+}

@@ -1,0 +1,407 @@
+//! Expressions and queries in MySQL's canonical words, which SHOW CREATE TABLE and SHOW CREATE VIEW show: names quoted, every
+//! operation in parentheses, negations carried to the comparisons. What it gives parses to the same meaning again.
+
+mod call;
+mod query;
+
+use std::fmt::Write;
+
+use super::{
+    BinaryOp, ColumnName, Expr, Ident, Literal, Meaning, Meanings, Query, TemporalKind, Truth, UnaryOp,
+};
+
+/// Functions whose value is a truth value.
+const TRUTH_FUNCTIONS: [&str; 12] = [
+    "is_ipv4",
+    "is_ipv4_compat",
+    "is_ipv4_mapped",
+    "is_ipv6",
+    "is_uuid",
+    "isnull",
+    "json_contains",
+    "json_contains_path",
+    "json_overlaps",
+    "json_valid",
+    "regexp_like",
+    "strcmp",
+];
+
+impl Expr {
+    /// The canonical text of an expression over one table's columns; `charset` is the one of literals without an introducer. `None`
+    /// for the forms that have none here.
+    pub fn canonical(&self, charset: &str) -> Option<String> {
+        Printer { charset, introduces: true, names: Names::OfOneTable }.expr(self)
+    }
+
+    /// Whether the value is a truth value by its form.
+    fn is_truth(&self) -> bool {
+        match self {
+            Expr::Unary { op: UnaryOp::Not, .. }
+            | Expr::IsNull { .. }
+            | Expr::IsTruth { .. }
+            | Expr::Between { .. }
+            | Expr::InList { .. }
+            | Expr::InSubquery { .. }
+            | Expr::Quantified { .. }
+            | Expr::Exists(_)
+            | Expr::Like { .. }
+            | Expr::Regexp { .. }
+            | Expr::MemberOf { .. }
+            | Expr::Literal(Literal::Bool(_)) => true,
+            Expr::Binary { op, .. } => {
+                op.is_comparison()
+                    || matches!(op, BinaryOp::And | BinaryOp::Or | BinaryOp::Xor | BinaryOp::SoundsLike)
+            }
+            Expr::Function(function) => {
+                TRUTH_FUNCTIONS.iter().any(|name| function.name.eq_ignore_ascii_case(name))
+            }
+            _ => false,
+        }
+    }
+}
+
+impl Query {
+    /// The canonical text of a query whose names are resolved. `titles` are those of its columns; `charset` is that of casts to CHAR.
+    pub fn resolved_text(&self, meanings: &Meanings, titles: &[Ident], charset: &str) -> Option<String> {
+        Printer { charset, introduces: false, names: Names::Resolved(meanings) }.whole(self, Some(titles))
+    }
+
+    /// The text of a query that is written canonically; names of things in `database` go without it.
+    pub fn text_within(&self, database: Option<&str>) -> Option<String> {
+        Printer { charset: "utf8mb4", introduces: false, names: Names::AsWritten { database } }
+            .whole(self, None)
+    }
+}
+
+/// What is written for names.
+#[derive(Clone, Copy)]
+enum Names<'a> {
+    /// A column's own name alone.
+    OfOneTable,
+    /// All there is, but for this database.
+    AsWritten {
+        database: Option<&'a str>,
+    },
+    Resolved(&'a Meanings),
+}
+
+#[derive(Clone, Copy)]
+struct Printer<'a> {
+    /// The character set of texts that name none.
+    charset: &'a str,
+    /// Literals get it as an introducer.
+    introduces: bool,
+    names: Names<'a>,
+}
+
+fn not(negated: bool) -> &'static str {
+    if negated { "not " } else { "" }
+}
+
+impl Printer<'_> {
+    fn expr(&self, expr: &Expr) -> Option<String> {
+        Some(match expr {
+            Expr::Literal(literal) => self.literal(literal),
+            Expr::Column(name) => self.column(name)?,
+            Expr::Default(Some(name)) => format!("default({})", self.column(name)?),
+            Expr::Unary { op: UnaryOp::Neg, expr } => format!("-({})", self.expr(expr)?),
+            Expr::Unary { op: UnaryOp::Plus, expr } => self.expr(expr)?,
+            Expr::Unary { op: UnaryOp::BitNot, expr } => format!("~({})", self.expr(expr)?),
+            Expr::Unary { op: UnaryOp::Not, expr } => self.negation(expr)?,
+            Expr::Binary { op: BinaryOp::And | BinaryOp::Or, .. } => self.logic(expr, false)?,
+            Expr::Binary { op, left, right } => self.binary(*op, left, right)?,
+            Expr::IsNull { expr, negated } => format!("({} is {}null)", self.expr(expr)?, not(*negated)),
+            Expr::IsTruth { expr, truth: Truth::Unknown, negated } => {
+                format!("({} is {}null)", self.expr(expr)?, not(*negated))
+            }
+            Expr::IsTruth { expr, truth, negated } => {
+                let truth = if *truth == Truth::True { "true" } else { "false" };
+                format!("({} is {}{truth})", self.condition(expr)?, not(*negated))
+            }
+            Expr::Between { expr, low, high, negated } => {
+                let (low, high) = (self.expr(low)?, self.expr(high)?);
+                format!("({} {}between {low} and {high})", self.expr(expr)?, not(*negated))
+            }
+            Expr::InList { expr, list, negated } => self.in_list(expr, list, *negated)?,
+            Expr::InSubquery { expr, query, negated } => {
+                format!("{} {}in {}", self.expr(expr)?, not(*negated), self.subquery(query)?)
+            }
+            Expr::Quantified { left, op, all, query } => match (op, all) {
+                (BinaryOp::Eq, false) => format!("{} in {}", self.expr(left)?, self.subquery(query)?),
+                (BinaryOp::Ne, true) => format!("{} not in {}", self.expr(left)?, self.subquery(query)?),
+                _ => {
+                    let quantifier = if *all { "all" } else { "any" };
+                    format!("{} {} {quantifier} {}", self.expr(left)?, op.symbol(), self.subquery(query)?)
+                }
+            },
+            Expr::Exists(query) => format!("exists{}", self.existence(query)?),
+            Expr::Subquery(query) => self.subquery(query)?,
+            Expr::Like { expr, pattern, escape, negated } => {
+                let mut text = format!("({} like {}", self.expr(expr)?, self.expr(pattern)?);
+                if let Some(escape) = escape {
+                    let _ = write!(text, " escape {}", self.expr(escape)?);
+                }
+                text.push(')');
+                self.denied_if(*negated, text)
+            }
+            Expr::Regexp { expr, pattern, negated } => {
+                let text = format!("regexp_like({},{})", self.expr(expr)?, self.expr(pattern)?);
+                self.denied_if(*negated, text)
+            }
+            Expr::Row(items) => format!("({})", self.list(items)?),
+            Expr::Case { operand, whens, else_ } => self.case(operand.as_deref(), whens, else_.as_deref())?,
+            other => self.call(other)?,
+        })
+    }
+
+    fn denied_if(&self, negated: bool, text: String) -> String {
+        if negated { format!("(not({text}))") } else { text }
+    }
+
+    /// What decides about rows: a truth value, or whether a number is not 0.
+    fn condition(&self, expr: &Expr) -> Option<String> {
+        // Where only truth counts, unknown is as good as false.
+        if let Expr::InSubquery { expr: left, query, negated: true }
+        | Expr::Quantified { left, op: BinaryOp::Ne, all: true, query } = expr
+        {
+            return Some(format!("{} in {} is false", self.expr(left)?, self.subquery(query)?));
+        }
+        let text = self.expr(expr)?;
+        Some(if expr.is_truth() { text } else { format!("(0 <> {text})") })
+    }
+
+    /// What decides about rows by being false.
+    fn denied_condition(&self, expr: &Expr) -> Option<String> {
+        match expr {
+            Expr::InSubquery { expr, query, negated: false } => {
+                Some(format!("{} in {} is false", self.expr(expr)?, self.subquery(query)?))
+            }
+            expr => self.negation(expr),
+        }
+    }
+
+    /// `NOT expr`, said of the comparisons in it where they can say it.
+    fn negation(&self, expr: &Expr) -> Option<String> {
+        use BinaryOp as B;
+        match expr {
+            Expr::Unary { op: UnaryOp::Not, expr } => self.condition(expr),
+            Expr::Binary { op: B::And | B::Or, .. } => self.logic(expr, true),
+            Expr::Binary { op, left, right } => {
+                let opposite = match op {
+                    B::Eq => B::Ne,
+                    B::Ne => B::Eq,
+                    B::Lt => B::Ge,
+                    B::Le => B::Gt,
+                    B::Gt => B::Le,
+                    B::Ge => B::Lt,
+                    B::Xor => {
+                        return Some(format!("({} xor {})", self.negation(left)?, self.condition(right)?));
+                    }
+                    _ if !expr.is_truth() => return Some(format!("(0 = {})", self.expr(expr)?)),
+                    _ => return Some(format!("(not({}))", self.expr(expr)?)),
+                };
+                self.binary(opposite, left, right)
+            }
+            Expr::IsNull { expr, negated: n } => Some(format!("({} is {}null)", self.expr(expr)?, not(!n))),
+            Expr::IsTruth { expr, truth, negated: n } => {
+                self.expr(&Expr::IsTruth { expr: expr.clone(), truth: *truth, negated: !n })
+            }
+            Expr::Between { expr, low, high, negated: n } => {
+                let (low, high) = (self.expr(low)?, self.expr(high)?);
+                Some(format!("({} {}between {low} and {high})", self.expr(expr)?, not(!n)))
+            }
+            Expr::InList { expr, list, negated: n } => self.in_list(expr, list, !n),
+            Expr::InSubquery { expr, query, negated } => {
+                Some(format!("{} {}in {}", self.expr(expr)?, not(!negated), self.subquery(query)?))
+            }
+            Expr::Exists(query) => Some(format!("(not exists{})", self.existence(query)?)),
+            expr if expr.is_truth() => Some(format!("(not({}))", self.expr(expr)?)),
+            expr => Some(format!("(0 = {})", self.expr(expr)?)),
+        }
+    }
+
+    /// A chain of AND or OR; `denied`: its negation, which is a chain of the other.
+    fn logic(&self, expr: &Expr, denied: bool) -> Option<String> {
+        let Expr::Binary { op, .. } = expr else { return None };
+        let is_and = (*op == BinaryOp::And) != denied;
+        let mut parts = Vec::new();
+        operands(expr, is_and, denied, &mut parts);
+        let part = |(part, denied): (&Expr, bool)| {
+            if denied { self.denied_condition(part) } else { self.condition(part) }
+        };
+        let parts: Option<Vec<_>> = parts.into_iter().map(part).collect();
+        Some(format!("({})", parts?.join(if is_and { " and " } else { " or " })))
+    }
+
+    fn in_list(&self, expr: &Expr, list: &[Expr], negated: bool) -> Option<String> {
+        match list {
+            [one] if !matches!(expr, Expr::Row(_)) => {
+                let symbol = if negated { "<>" } else { "=" };
+                Some(format!("({} {symbol} {})", self.expr(expr)?, self.expr(one)?))
+            }
+            _ => Some(format!("({} {}in ({}))", self.expr(expr)?, not(negated), self.list(list)?)),
+        }
+    }
+
+    fn list(&self, list: &[Expr]) -> Option<String> {
+        Some(list.iter().map(|expr| self.expr(expr)).collect::<Option<Vec<_>>>()?.join(","))
+    }
+
+    fn binary(&self, op: BinaryOp, left: &Expr, right: &Expr) -> Option<String> {
+        match (op, left, right) {
+            (BinaryOp::Xor, ..) => {
+                Some(format!("({} xor {})", self.condition(left)?, self.condition(right)?))
+            }
+            (BinaryOp::Eq | BinaryOp::Ne, Expr::Row(l), Expr::Row(r)) if l.len() == r.len() => {
+                let pairs =
+                    l.iter().zip(r).map(|(l, r)| self.binary(op, l, r)).collect::<Option<Vec<_>>>()?;
+                Some(format!("({})", pairs.join(if op == BinaryOp::Eq { " and " } else { " or " })))
+            }
+            (BinaryOp::JsonUnquote, ..) => {
+                let part = self.binary(BinaryOp::JsonExtract, left, right)?;
+                Some(format!("json_unquote({part})"))
+            }
+            _ => {
+                let (l, r) = (self.expr(left)?, self.expr(right)?);
+                Some(match op {
+                    BinaryOp::Concat => format!("concat({l},{r})"),
+                    BinaryOp::JsonExtract => format!("json_extract({l},{r})"),
+                    // `INTERVAL 1 DAY + date`
+                    BinaryOp::Add if matches!(left, Expr::Interval { .. }) => format!("({r} + {l})"),
+                    BinaryOp::SoundsLike => format!("(soundex({l}) = soundex({r}))"),
+                    _ => format!("({l} {} {r})", op.symbol()),
+                })
+            }
+        }
+    }
+
+    fn case(&self, operand: Option<&Expr>, whens: &[(Expr, Expr)], else_: Option<&Expr>) -> Option<String> {
+        let mut text = "(case ".to_string();
+        if let Some(operand) = operand {
+            let _ = write!(text, "{} ", self.expr(operand)?);
+        }
+        for (when, then) in whens {
+            let _ = write!(text, "when {} then {} ", self.expr(when)?, self.expr(then)?);
+        }
+        if let Some(else_) = else_ {
+            let _ = write!(text, "else {} ", self.expr(else_)?);
+        }
+        text.push_str("end)");
+        Some(text)
+    }
+
+    fn literal(&self, literal: &Literal) -> String {
+        match literal {
+            Literal::Null => "NULL".into(),
+            Literal::Bool(value) => value.to_string(),
+            Literal::Int(value) => value.to_string(),
+            Literal::Decimal(text) if text.starts_with('.') => format!("0{text}"),
+            Literal::Decimal(text) | Literal::Float(text) => text.clone(),
+            Literal::Str { value, charset } => {
+                let introduced = charset.as_deref().or(self.introduces.then_some(self.charset));
+                match (std::str::from_utf8(value), introduced) {
+                    (Ok(text), Some(charset)) => format!("_{charset}{}", quoted(text)),
+                    (Ok(text), None) => quoted(text),
+                    (Err(_), charset) => {
+                        format!("_{} 0x{}", charset.unwrap_or(self.charset), hex::encode(value))
+                    }
+                }
+            }
+            Literal::Hex { value, charset: None } if value.is_empty() => "X''".to_owned(),
+            Literal::Hex { value, charset } | Literal::Bit { value, charset } => {
+                let introducer = charset.as_ref().map(|name| format!("_{name} ")).unwrap_or_default();
+                format!("{introducer}0x{}", hex::encode(value))
+            }
+            Literal::Temporal { kind, value } => {
+                let kind = match kind {
+                    TemporalKind::Date => "DATE",
+                    TemporalKind::Time => "TIME",
+                    TemporalKind::Timestamp => "TIMESTAMP",
+                };
+                format!("{kind}{}", quoted(value))
+            }
+        }
+    }
+
+    fn column(&self, name: &ColumnName) -> Option<String> {
+        match self.names {
+            Names::OfOneTable => Some(quoted_name(&name.name)),
+            Names::AsWritten { .. } => Some(self.qualified(name)),
+            Names::Resolved(meanings) => match meanings.column(name)? {
+                Meaning::Column(column) => Some(self.qualified(column)),
+                Meaning::Title(title) => Some(quoted_name(title)),
+                // Only who prints the select list knows.
+                Meaning::Item(_) => None,
+            },
+        }
+    }
+
+    fn qualified(&self, name: &ColumnName) -> String {
+        let schema = name.schema.as_deref().filter(|schema| !self.is_understood(schema));
+        let parts = [schema, name.table.as_deref(), Some(name.name.as_str())];
+        parts.into_iter().flatten().map(quoted_name).collect::<Vec<_>>().join(".")
+    }
+
+    /// Whether a database goes without saying.
+    fn is_understood(&self, schema: &str) -> bool {
+        matches!(self.names, Names::AsWritten { database: Some(database) } if database == schema)
+    }
+}
+
+/// The operands of a chain of AND (or OR), and whether each is denied.
+fn operands<'e>(expr: &'e Expr, is_and: bool, denied: bool, found: &mut Vec<(&'e Expr, bool)>) {
+    match expr {
+        Expr::Unary { op: UnaryOp::Not, expr } => operands(expr, is_and, !denied, found),
+        Expr::Binary { op: op @ (BinaryOp::And | BinaryOp::Or), left, right }
+            if ((*op == BinaryOp::And) != denied) == is_and =>
+        {
+            operands(left, is_and, denied, found);
+            operands(right, is_and, denied, found);
+        }
+        expr => found.push((expr, denied)),
+    }
+}
+
+/// Text in single quotes, with backslashes where they are needed.
+fn quoted(text: &str) -> String {
+    let mut out = String::with_capacity(text.len() + 2);
+    out.push('\'');
+    for c in text.chars() {
+        match c {
+            '\'' => out.push_str("\\'"),
+            '\\' => out.push_str("\\\\"),
+            '\0' => out.push_str("\\0"),
+            '\n' => out.push_str("\\n"),
+            '\r' => out.push_str("\\r"),
+            '\u{1a}' => out.push_str("\\Z"),
+            other => out.push(other),
+        }
+    }
+    out.push('\'');
+    out
+}
+
+/// A name in backquotes.
+fn quoted_name(name: &str) -> String {
+    format!("`{}`", name.replace('`', "``"))
+}
+
+#[cfg(test)]
+mod tests {
+    /// Pairs of an expression and what a real MySQL makes of it.
+    #[test]
+    fn prints_expressions_as_mysql_does() {
+        let mut wrong = Vec::new();
+        for line in include_str!("../../testdata/canonical.txt").lines() {
+            let (source, expected) = line.split_once('\t').expect("two columns");
+            for text in [source, expected] {
+                let expr = crate::grammar::parse_expr(text).unwrap_or_else(|error| panic!("{text}: {error}"));
+                let printed = expr.canonical("utf8mb4").unwrap_or_default();
+                if printed != expected {
+                    wrong.push(format!("{text}\n  ours  {printed}\n  MySQL {expected}"));
+                }
+            }
+        }
+        assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    }
+}

@@ -1,0 +1,387 @@
+//! Queries.
+
+use std::fmt::Write;
+
+use super::{Expr, Literal, Meaning, Names, Printer, quoted_name};
+use crate::ast::{
+    Ident, IndexHintKind, IndexHintScope, Join, JoinConstraint, JoinKind, JsonColumn, JsonTable, Limit,
+    OrderItem, Query, Select, SelectItem, SetExpr, SetOp, TableFactor, TableRef,
+};
+
+/// What the select list shows: texts and titles, `*` written out.
+struct Shown {
+    text: String,
+    title: Ident,
+    /// The title was derived from the expression.
+    derived: bool,
+}
+
+/// How the select list is written.
+#[derive(Clone, Copy, PartialEq)]
+enum List<'a> {
+    /// Every column with its title: where somebody names them. With other titles than the query's own.
+    Titled(Option<&'a [Ident]>),
+    /// Aliases only: in subqueries that are values.
+    Bare,
+    /// For EXISTS it does not matter what `*` shows.
+    Existence,
+}
+
+impl Printer<'_> {
+    /// A query with its WITH clause; `titles` instead of its own.
+    pub(super) fn whole(&self, query: &Query, titles: Option<&[Ident]>) -> Option<String> {
+        self.query(query, List::Titled(titles))
+    }
+
+    /// `(select …)` as a value.
+    pub(super) fn subquery(&self, query: &Query) -> Option<String> {
+        Some(format!("({})", self.query(query, List::Bare)?))
+    }
+
+    /// What follows EXISTS.
+    pub(super) fn existence(&self, query: &Query) -> Option<String> {
+        Some(format!("({})", self.query(query, List::Existence)?))
+    }
+
+    fn query(&self, query: &Query, list: List<'_>) -> Option<String> {
+        let query = match self.names {
+            Names::Resolved(meanings) => meanings.resolved(query),
+            _ => query,
+        };
+        let mut text = String::new();
+        if let Some(with) = &query.with {
+            let mut ctes = Vec::with_capacity(with.ctes.len());
+            for cte in &with.ctes {
+                let columns = names_in_parens(&cte.columns);
+                let inner = self.query(&cte.query, List::Titled(None))?;
+                ctes.push(format!("{}{columns} as ({inner})", quoted_name(&cte.name)));
+            }
+            let recursive = if with.recursive { "recursive " } else { "" };
+            let _ = write!(text, "with {recursive}{} ", ctes.join(", "));
+        }
+        let order = match &query.body {
+            SetExpr::Select(select) => {
+                let shown = self.shown(select)?;
+                text.push_str(&self.select(select, &shown, list)?);
+                self.order_by(&query.order_by, &shown)?
+            }
+            body => {
+                text.push_str(&self.set_expr(body, list)?);
+                self.order_by_titles(&query.order_by, body)?
+            }
+        };
+        text.push_str(&order);
+        if let Some(limit) = &query.limit {
+            text.push_str(&self.limit(limit)?);
+        }
+        Some(text)
+    }
+
+    fn set_expr(&self, body: &SetExpr, list: List<'_>) -> Option<String> {
+        Some(match body {
+            SetExpr::Select(select) => self.select(select, &self.shown(select)?, list)?,
+            SetExpr::Values(rows) => {
+                let rows: Option<Vec<_>> =
+                    rows.iter().map(|row| Some(format!("row({})", self.list(row)?))).collect();
+                format!("values {}", rows?.join(","))
+            }
+            SetExpr::Table(_) => return None,
+            SetExpr::Query(query) => {
+                let inner = self.query(query, list)?;
+                let is_plain = matches!(query.body, SetExpr::Select(_))
+                    && query.order_by.is_empty()
+                    && query.limit.is_none()
+                    && query.with.is_none();
+                if is_plain { inner } else { format!("({inner})") }
+            }
+            SetExpr::SetOp { op, all, left, right } => {
+                let word = match op {
+                    SetOp::Union => "union",
+                    SetOp::Intersect => "intersect",
+                    SetOp::Except => "except",
+                };
+                let side = |side: &SetExpr, list| {
+                    let text = self.set_expr(side, list)?;
+                    let other = matches!(side, SetExpr::SetOp { op: inner, .. } if inner != op);
+                    Some(if other { format!("({text})") } else { text })
+                };
+                let all = if *all { " all" } else { "" };
+                let right_list = if let List::Titled(_) = list { List::Titled(None) } else { list };
+                format!("{} {word}{all} {}", side(left, list)?, side(right, right_list)?)
+            }
+        })
+    }
+
+    /// The items of a select list with their texts.
+    fn shown(&self, select: &Select) -> Option<Vec<Shown>> {
+        let mut shown = Vec::with_capacity(select.items.len());
+        for item in &select.items {
+            match item {
+                SelectItem::Expr { expr, alias, title } => shown.push(Shown {
+                    text: self.expr(expr)?,
+                    title: title.clone(),
+                    derived: alias.is_none(),
+                }),
+                SelectItem::Wildcard | SelectItem::TableWildcard(_) => {
+                    let Names::Resolved(meanings) = self.names else { return None };
+                    shown.extend(meanings.list(item).iter().map(|column| Shown {
+                        text: self.qualified(column),
+                        title: column.name.clone(),
+                        derived: true,
+                    }));
+                }
+            }
+        }
+        Some(shown)
+    }
+
+    fn select(&self, select: &Select, shown: &[Shown], list: List<'_>) -> Option<String> {
+        let mut text = "select ".to_owned();
+        if select.straight_join {
+            text.push_str("straight_join ");
+        }
+        if select.distinct {
+            text.push_str("distinct ");
+        }
+        if list == List::Existence && matches!(select.items[..], [SelectItem::Wildcard]) {
+            text.push('1');
+        } else {
+            for (place, item) in shown.iter().enumerate() {
+                if place > 0 {
+                    text.push(',');
+                }
+                text.push_str(&item.text);
+                let title = match list {
+                    List::Titled(Some(titles)) => titles.get(place)?,
+                    List::Titled(None) => &item.title,
+                    _ if item.derived => continue,
+                    _ => &item.title,
+                };
+                let _ = write!(text, " AS {}", quoted_name(title));
+            }
+        }
+        match select.from.is_empty() {
+            false => {
+                let tables = select.from.iter().map(|table| self.table_ref(table));
+                let _ = write!(text, " from {}", tables.collect::<Option<Vec<_>>>()?.join(" join "));
+            }
+            true if select.where_.is_some() => text.push_str(" from DUAL "),
+            true => {}
+        }
+        if let Some(condition) = &select.where_ {
+            let _ = write!(text, " where {}", self.condition(condition)?);
+        }
+        for (place, key) in select.group_by.iter().enumerate() {
+            let before = if place == 0 { " group by " } else { "," };
+            let _ = write!(text, "{before}{}", self.key(&key.expr, shown)?);
+        }
+        if select.with_rollup {
+            text.push_str(" with rollup");
+        }
+        if let Some(condition) = &select.having {
+            let _ = write!(text, " having {}", self.condition(condition)?);
+        }
+        for (place, (name, window)) in select.windows.iter().enumerate() {
+            let before = if place == 0 { " window " } else { "," };
+            let _ = write!(text, "{before}{} AS {} ", quoted_name(name), self.window(window)?);
+        }
+        Some(text)
+    }
+
+    /// A key of GROUP BY or ORDER BY: a number or a name may stand for an item.
+    fn key(&self, expr: &Expr, shown: &[Shown]) -> Option<String> {
+        let item = match (expr, self.names) {
+            (Expr::Literal(Literal::Int(number)), _) => Some(usize::try_from(*number).ok()?.checked_sub(1)?),
+            (Expr::Column(name), Names::Resolved(meanings)) => match meanings.column(name)? {
+                Meaning::Item(place) => Some(*place),
+                _ => None,
+            },
+            _ => None,
+        };
+        let Some(item) = item else { return self.expr(expr) };
+        let text = &shown.get(item)?.text;
+        // A number would again stand for an item.
+        Some(if text.bytes().all(|byte| byte.is_ascii_digit()) { "''".to_owned() } else { text.clone() })
+    }
+
+    fn order_by(&self, keys: &[OrderItem], shown: &[Shown]) -> Option<String> {
+        let keys = keys.iter().map(|key| Some((self.key(&key.expr, shown)?, key.desc)));
+        Some(ordered(&keys.collect::<Option<Vec<_>>>()?))
+    }
+
+    /// ORDER BY of a set operation, whose columns have the titles of the first query.
+    fn order_by_titles(&self, keys: &[OrderItem], body: &SetExpr) -> Option<String> {
+        if keys.is_empty() {
+            return Some(String::new());
+        }
+        let titles = self.titles(body)?;
+        let key = |key: &OrderItem| {
+            let text = match &key.expr {
+                Expr::Literal(Literal::Int(number)) => {
+                    quoted_name(titles.get(usize::try_from(*number).ok()?.checked_sub(1)?)?)
+                }
+                expr => self.expr(expr)?,
+            };
+            Some((text, key.desc))
+        };
+        Some(ordered(&keys.iter().map(key).collect::<Option<Vec<_>>>()?))
+    }
+
+    fn titles(&self, body: &SetExpr) -> Option<Vec<Ident>> {
+        match body {
+            SetExpr::Select(select) => {
+                Some(self.shown(select)?.into_iter().map(|shown| shown.title).collect())
+            }
+            SetExpr::SetOp { left, .. } => self.titles(left),
+            SetExpr::Query(query) => self.titles(&query.body),
+            SetExpr::Values(rows) => {
+                Some((0..rows.first()?.len()).map(|place| format!("column_{place}")).collect())
+            }
+            SetExpr::Table(_) => None,
+        }
+    }
+
+    fn limit(&self, limit: &Limit) -> Option<String> {
+        let count = self.expr(&limit.count)?;
+        Some(match &limit.offset {
+            Some(offset) => format!(" limit {},{count}", self.expr(offset)?),
+            None => format!(" limit {count}"),
+        })
+    }
+
+    fn table_ref(&self, table_ref: &TableRef) -> Option<String> {
+        Some(match table_ref {
+            TableRef::Table(factor) => self.table(factor)?,
+            TableRef::Derived { query, alias, columns, lateral } => {
+                let lateral = if *lateral { "lateral " } else { "" };
+                let inner = self.query(query, List::Titled(None))?;
+                format!("{lateral}({inner}) {}{}", quoted_name(alias), names_in_parens(columns))
+            }
+            TableRef::JsonTable(table) => self.json_table(table)?,
+            TableRef::Join(join) => self.join(join)?,
+            TableRef::List(refs) => match &refs[..] {
+                [one] => self.table_ref(one)?,
+                refs => {
+                    let refs = refs.iter().map(|table| self.table_ref(table)).collect::<Option<Vec<_>>>()?;
+                    format!("({})", refs.join(" join "))
+                }
+            },
+        })
+    }
+
+    fn table(&self, factor: &TableFactor) -> Option<String> {
+        let name = match self.names {
+            Names::Resolved(meanings) => meanings.table(factor).unwrap_or(&factor.name),
+            _ => &factor.name,
+        };
+        let schema = name.schema.as_deref().filter(|schema| !self.is_understood(schema));
+        let mut text = schema.map(|schema| format!("{}.", quoted_name(schema))).unwrap_or_default()
+            + &quoted_name(&name.name);
+        if !factor.partitions.is_empty() {
+            let _ = write!(text, " PARTITION {}", names_in_parens(&factor.partitions).trim_start());
+        }
+        if let Some(alias) = &factor.alias {
+            let _ = write!(text, " {}", quoted_name(alias));
+        }
+        for hint in &factor.index_hints {
+            let kind = match hint.kind {
+                IndexHintKind::Use => "USE",
+                IndexHintKind::Ignore => "IGNORE",
+                IndexHintKind::Force => "FORCE",
+            };
+            let scope = match hint.scope {
+                IndexHintScope::All => "",
+                IndexHintScope::Join => " FOR JOIN",
+                IndexHintScope::OrderBy => " FOR ORDER BY",
+                IndexHintScope::GroupBy => " FOR GROUP BY",
+            };
+            let quoted = |name: &Ident| match name.as_str() {
+                "PRIMARY" => name.clone(),
+                name => quoted_name(name),
+            };
+            let indexes: Vec<String> = hint.indexes.iter().map(quoted).collect();
+            let _ = write!(text, " {kind} INDEX{scope} ({})", indexes.join(","));
+        }
+        Some(text)
+    }
+
+    fn join(&self, join: &Join) -> Option<String> {
+        let (mut left, mut right) = (self.table_ref(&join.left)?, self.table_ref(&join.right)?);
+        let word = match join.kind {
+            JoinKind::Inner => "join",
+            JoinKind::Straight => "straight_join",
+            JoinKind::Left => "left join",
+            JoinKind::Right => {
+                std::mem::swap(&mut left, &mut right);
+                "left join"
+            }
+        };
+        let condition = match (&join.constraint, self.names) {
+            (JoinConstraint::None, _) => None,
+            (JoinConstraint::On(condition), _) => Some(self.condition(condition)?),
+            (JoinConstraint::Using(_) | JoinConstraint::Natural, Names::Resolved(meanings)) => {
+                let equal = meanings
+                    .pairs(join)
+                    .iter()
+                    .map(|(left, right)| format!("({} = {})", self.qualified(left), self.qualified(right)));
+                let equal: Vec<String> = equal.collect();
+                match &equal[..] {
+                    [] => None,
+                    [one] => Some(one.clone()),
+                    all => Some(format!("({})", all.join(" and "))),
+                }
+            }
+            _ => return None,
+        };
+        let on = condition.map(|condition| format!(" on({condition})")).unwrap_or_default();
+        Some(format!("({left} {word} {right}{on})"))
+    }
+
+    fn json_table(&self, table: &JsonTable) -> Option<String> {
+        let columns = self.json_columns(&table.columns)?;
+        let (document, path) = (self.expr(&table.document)?, self.text(&table.path));
+        Some(format!("json_table({document}, {path} columns ({columns})) {}", quoted_name(&table.alias)))
+    }
+
+    fn json_columns(&self, columns: &[JsonColumn]) -> Option<String> {
+        let column = |column: &JsonColumn| {
+            Some(match column {
+                JsonColumn::Ordinality(name) => format!("{} for ordinality", quoted_name(name)),
+                JsonColumn::Exists { name, ty, path } => {
+                    let ty = self.column_type(ty)?;
+                    format!("{} {ty} exists path {}", quoted_name(name), self.text(path))
+                }
+                JsonColumn::Value { name, ty, path, on_empty, on_error } => {
+                    let ty = self.column_type(ty)?;
+                    let mut text = format!("{} {ty} path {}", quoted_name(name), self.text(path));
+                    text.push_str(&self.otherwise(on_empty, "empty")?);
+                    text.push_str(&self.otherwise(on_error, "error")?);
+                    text
+                }
+                JsonColumn::Nested { path, columns } => {
+                    format!("nested path {} columns ({})", self.text(path), self.json_columns(columns)?)
+                }
+            })
+        };
+        Some(columns.iter().map(column).collect::<Option<Vec<_>>>()?.join(", "))
+    }
+}
+
+/// ` (a, b)`, or nothing.
+fn names_in_parens(names: &[Ident]) -> String {
+    if names.is_empty() {
+        return String::new();
+    }
+    let names: Vec<String> = names.iter().map(|name| quoted_name(name)).collect();
+    format!(" ({})", names.join(","))
+}
+
+/// ` order by a,b desc`, or nothing.
+fn ordered(keys: &[(String, bool)]) -> String {
+    let mut text = String::new();
+    for (place, (key, desc)) in keys.iter().enumerate() {
+        let before = if place == 0 { " order by " } else { "," };
+        let _ = write!(text, "{before}{key}{}", if *desc { " desc" } else { "" });
+    }
+    text
+}

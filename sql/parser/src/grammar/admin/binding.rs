@@ -1,0 +1,55 @@
+//! Plan bindings, TiDB's statements: `CREATE | DROP [GLOBAL | SESSION] BINDING`, `SET BINDING ENABLED | DISABLED`.
+
+use crate::ast::{Bind, BindVerb, Statement};
+use crate::grammar::cursor::Parser;
+use rutile_error::Result;
+
+impl Parser<'_> {
+    /// `[GLOBAL | SESSION] BINDING`: whether it is global. Nothing is read if something else stands here.
+    pub fn eat_binding(&mut self) -> Option<bool> {
+        if self.eat_kw("BINDING") {
+            return Some(false);
+        }
+        let global = self.is_kw("GLOBAL");
+        if !global && !self.is_kw("SESSION") || !self.next_is("BINDING") {
+            return None;
+        }
+        self.bump();
+        self.bump();
+        Some(global)
+    }
+
+    /// `[FOR statement] USING statement`
+    pub fn create_binding(&mut self, global: bool) -> Result<Statement> {
+        let original = if self.eat_kw("FOR") { Some(self.statement_text()?) } else { None };
+        self.expect_kw("USING")?;
+        let hinted = Some(self.statement_text()?);
+        Ok(Statement::Bind(Bind { global, verb: BindVerb::Create, original, hinted, digest: None }))
+    }
+
+    /// `FOR statement [USING statement]`, `FOR SQL DIGEST 'digest'`
+    pub fn bound(&mut self, global: bool, verb: BindVerb) -> Result<Statement> {
+        self.expect_kw("FOR")?;
+        if self.eat_kws(&["SQL", "DIGEST"]) {
+            let digest = Some(self.string()?);
+            return Ok(Statement::Bind(Bind { global, verb, original: None, hinted: None, digest }));
+        }
+        let original = Some(self.statement_text()?);
+        if self.eat_kw("USING") {
+            self.statement_text()?;
+        }
+        Ok(Statement::Bind(Bind { global, verb, original, hinted: None, digest: None }))
+    }
+
+    /// The text of a statement that has a plan.
+    fn statement_text(&mut self) -> Result<String> {
+        let begin = self.tok.start;
+        let explainable = self.at_query() || self.is_any(&["INSERT", "REPLACE", "UPDATE", "DELETE"]);
+        if !explainable {
+            return Err(self.error());
+        }
+        self.nested(Self::statement)?;
+        let text = self.src[begin..self.tok.start].trim_ascii();
+        Ok(String::from_utf8_lossy(text).into_owned())
+    }
+}

@@ -1,0 +1,63 @@
+//! TiDB's statements about jobs, about tables' soundness, and about dropped tables.
+
+pub(crate) mod account;
+pub(crate) mod backup;
+pub(crate) mod binding;
+
+use super::cursor::Parser;
+use crate::ast::{Admin, JobVerb, RecoverTable, Show, ShowWhat, Statement};
+use crate::lexer::Tok;
+use rutile_error::Result;
+
+impl Parser<'_> {
+    /// `RECOVER TABLE table`, `FLASHBACK TABLE table [TO name]`
+    pub fn recover_table(&mut self, renames: bool) -> Result<Statement> {
+        self.bump();
+        self.expect_kw("TABLE")?;
+        let table = self.object_name()?;
+        let to = if renames && self.eat_kw("TO") { Some(self.ident()?) } else { None };
+        Ok(Statement::RecoverTable(RecoverTable { table, to }))
+    }
+
+    /// Behind ADMIN.
+    pub fn admin(&mut self) -> Result<Statement> {
+        self.bump();
+        if self.eat_kw("SHOW") {
+            self.expect_kws(&["DDL", "JOBS"])?;
+            let limit = if self.is(Tok::Int) { Some(self.unsigned()?) } else { None };
+            let filter = self.show_filter()?;
+            return Ok(Statement::Show(Show { what: ShowWhat::DdlJobs { limit }, filter }));
+        }
+        if self.eat_kws(&["NOTE", "IMPORT"]) {
+            let (id, subject, done) = (self.unsigned()?, self.string()?, self.unsigned()?);
+            self.expect_kw("OF")?;
+            let total = self.unsigned()?;
+            let end = if self.is(Tok::Str) { Some(self.string()?) } else { None };
+            return Ok(Statement::Admin(Admin::Import { id, subject, done, total, end }));
+        }
+        if self.eat_kw("CHECK") {
+            if self.eat_kw("INDEX") {
+                let tables = vec![self.object_name()?];
+                return Ok(Statement::Admin(Admin::Check { tables, index: Some(self.ident()?) }));
+            }
+            self.expect_kw("TABLE")?;
+            return Ok(Statement::Admin(Admin::Check { tables: self.object_names()?, index: None }));
+        }
+        let Some(verb) = self.eat_any(&["CANCEL", "PAUSE", "RESUME", "ALTER"]) else {
+            return Err(self.error());
+        };
+        self.expect_kws(&["DDL", "JOBS"])?;
+        let ids = self.comma_list(|parser| parser.unsigned())?;
+        let verb = match verb {
+            "CANCEL" => JobVerb::Cancel,
+            "PAUSE" => JobVerb::Pause,
+            "RESUME" => JobVerb::Resume,
+            _ => {
+                self.expect_kw("MAX_ROWS_PER_SECOND")?;
+                self.eat(Tok::Eq);
+                JobVerb::Limit(self.unsigned()?)
+            }
+        };
+        Ok(Statement::Admin(Admin::Jobs { verb, ids }))
+    }
+}

@@ -1,0 +1,357 @@
+//! PARTITION BY, and what ALTER TABLE does to partitions.
+
+use rutile_error::{Error, Result};
+
+use crate::ast::{
+    MaintenanceVerb, PartitionAction, PartitionBy, PartitionClause, PartitionDef, PartitionFunction,
+    PartitionMethod, PartitionNames, PartitionValue, PartitionValues,
+};
+use crate::grammar::cursor::Parser;
+use crate::lexer::Tok;
+
+const MISMATCH: &str = "Wrong number of partitions defined, mismatch with previous setting";
+const SUB_MISMATCH: &str = "Wrong number of subpartitions defined, mismatch with previous setting";
+const COLUMN_LISTS: &str = "Inconsistency in usage of column lists for partitioning";
+const ROWS: &str = "Row expressions in VALUES IN only allowed for multi-field column partitioning";
+
+/// What the function says of the definitions that follow.
+#[derive(Clone, Copy)]
+struct Wanted {
+    method: Option<PartitionMethod>,
+    /// How many columns it has; `None` for an expression, or where the table knows.
+    columns: Option<usize>,
+    has_sub: bool,
+}
+
+impl Parser<'_> {
+    fn error_because(&self, reason: &str, at: usize) -> Error {
+        match self.error_at(at) {
+            Error::Parse { near, line } => Error::ParseReason { reason: reason.to_owned(), near, line },
+            error => error,
+        }
+    }
+
+    /// `PARTITION BY …`
+    pub fn partition_clause(&mut self) -> Result<PartitionClause> {
+        self.expect_kws(&["PARTITION", "BY"])?;
+        let function = self.partition_function(true)?;
+        let count = if self.eat_kw("PARTITIONS") { Some(self.partition_count()?) } else { None };
+        let (mut sub, mut sub_count) = (None, None);
+        if self.eat_kw("SUBPARTITION") {
+            self.expect_kw("BY")?;
+            sub = Some(self.partition_function(false)?);
+            if self.eat_kw("SUBPARTITIONS") {
+                sub_count = Some(self.partition_count()?);
+            }
+        }
+        let columns = match &function.by {
+            PartitionBy::Expr(..) => None,
+            PartitionBy::Columns(columns) => Some(columns.len()),
+        };
+        let wanted = Wanted { method: Some(function.method), columns, has_sub: sub.is_some() };
+        let start = self.tok.start;
+        let partitions = if self.is(Tok::LParen) { self.partition_defs(wanted)? } else { Vec::new() };
+        if count.is_some_and(|count| !partitions.is_empty() && count != partitions.len() as u64) {
+            return Err(self.error_because(MISMATCH, start));
+        }
+        self.check_values(function.method, &partitions, start)?;
+        Ok(PartitionClause { function, count, sub, sub_count, partitions })
+    }
+
+    /// Whether every partition says what it is for, as far as the method asks for it.
+    fn check_values(&self, method: PartitionMethod, partitions: &[PartitionDef], start: usize) -> Result<()> {
+        if partitions.iter().all(|partition| partition.values != PartitionValues::None) {
+            return Ok(());
+        }
+        let values = match method {
+            PartitionMethod::Range => ("RANGE", "LESS THAN"),
+            PartitionMethod::List => ("LIST", "IN"),
+            PartitionMethod::Hash { .. } | PartitionMethod::Key { .. } => return Ok(()),
+        };
+        let (name, values) = values;
+        let reason = format!(
+            "Syntax error: {name} PARTITIONING requires definition of VALUES {values} for each partition"
+        );
+        Err(self.error_because(&reason, start))
+    }
+
+    fn partition_count(&mut self) -> Result<u64> {
+        if !self.is(Tok::Int) {
+            return Err(self.error());
+        }
+        self.unsigned()
+    }
+
+    fn partition_function(&mut self, top: bool) -> Result<PartitionFunction> {
+        let linear = self.eat_kw("LINEAR");
+        let method = match self.eat_any(&["HASH", "KEY"]) {
+            Some("HASH") => PartitionMethod::Hash { linear },
+            Some(_) => {
+                let mut algorithm = 2;
+                if self.eat_kw("ALGORITHM") {
+                    self.expect(Tok::Eq)?;
+                    let at = self.tok.start;
+                    algorithm = match self.unsigned()? {
+                        number @ (1 | 2) => number as u8,
+                        _ => return Err(self.error_at(at)),
+                    };
+                }
+                let columns = match self.next_is_end_of_list() {
+                    true => {
+                        self.bump();
+                        self.bump();
+                        Vec::new()
+                    }
+                    false => self.paren_list(Self::ident)?,
+                };
+                let method = PartitionMethod::Key { linear, algorithm };
+                return Ok(PartitionFunction { method, by: PartitionBy::Columns(columns) });
+            }
+            None if linear || !top => return Err(self.error()),
+            None => match self.eat_any(&["RANGE", "LIST"]) {
+                Some("RANGE") => PartitionMethod::Range,
+                Some(_) => PartitionMethod::List,
+                None => return Err(self.error()),
+            },
+        };
+        let with_columns = matches!(method, PartitionMethod::Range | PartitionMethod::List);
+        if with_columns && self.eat_kw("COLUMNS") {
+            let columns = self.paren_list(Self::ident)?;
+            return Ok(PartitionFunction { method, by: PartitionBy::Columns(columns) });
+        }
+        self.expect(Tok::LParen)?;
+        let start = self.tok.start;
+        if self.is_any(&["SELECT", "WITH"]) || (self.is(Tok::LParen) && self.at_paren_query()) {
+            return Err(self.error());
+        }
+        let expr = Box::new(self.expr()?);
+        let text = self.text_from(start);
+        self.expect(Tok::RParen)?;
+        Ok(PartitionFunction { method, by: PartitionBy::Expr(expr, text) })
+    }
+
+    fn next_is_end_of_list(&self) -> bool {
+        self.is(Tok::LParen) && self.peek().kind == Tok::RParen
+    }
+
+    fn partition_defs(&mut self, wanted: Wanted) -> Result<Vec<PartitionDef>> {
+        let mut each = None;
+        self.paren_list(|p| p.partition_def(wanted, &mut each))
+    }
+
+    /// `each`: subpartitions of the partitions before.
+    fn partition_def(&mut self, wanted: Wanted, each: &mut Option<usize>) -> Result<PartitionDef> {
+        self.expect_kw("PARTITION")?;
+        let name = self.ident()?;
+        let values = self.partition_values(wanted)?;
+        let options = self.partition_options()?;
+        let start = self.tok.start;
+        let subpartitions = match self.is(Tok::LParen) {
+            true if wanted.method.is_some() && !wanted.has_sub => {
+                let only = "It is only possible to mix RANGE/LIST partitioning with HASH/KEY partitioning for \
+                            subpartitioning";
+                return Err(Error::Mysql { code: 1500, state: "HY000", message: only.to_owned() });
+            }
+            true => self.paren_list(Self::subpartition_def)?,
+            false => Vec::new(),
+        };
+        // Who writes them writes as many for each partition.
+        match *each {
+            Some(count) if count != subpartitions.len() => {
+                let at = if subpartitions.is_empty() { self.tok.start } else { start };
+                return Err(self.error_because(SUB_MISMATCH, at));
+            }
+            _ => *each = Some(subpartitions.len()),
+        }
+        Ok(PartitionDef { name, values, options, subpartitions })
+    }
+
+    fn subpartition_def(&mut self) -> Result<PartitionDef> {
+        self.expect_kw("SUBPARTITION")?;
+        let name = self.ident_or_string()?;
+        let options = self.partition_options()?;
+        Ok(PartitionDef { name, values: PartitionValues::None, options, subpartitions: Vec::new() })
+    }
+
+    fn partition_values(&mut self, wanted: Wanted) -> Result<PartitionValues> {
+        let start = self.tok.start;
+        if !self.eat_kw("VALUES") {
+            return Ok(PartitionValues::None);
+        }
+        let only = |name: &str, values: &str| {
+            let message = format!("Only {name} PARTITIONING can use VALUES {values} in partition definition");
+            Err(Error::Mysql { code: 1480, state: "HY000", message })
+        };
+        if self.eat_kws(&["LESS", "THAN"]) {
+            if wanted.method.is_some_and(|method| method != PartitionMethod::Range) {
+                return only("RANGE", "LESS THAN");
+            }
+            if self.eat_kw("MAXVALUE") {
+                if wanted.columns.is_some_and(|columns| columns > 1) {
+                    return Err(self.error_because(COLUMN_LISTS, start));
+                }
+                return Ok(PartitionValues::LessThan(vec![PartitionValue::MaxValue]));
+            }
+            self.expect(Tok::LParen)?;
+            let values = self.comma_list(Self::partition_value)?;
+            if values.len() < wanted.columns.unwrap_or(1) {
+                return Err(self.error_because(COLUMN_LISTS, self.tok.start));
+            }
+            self.expect(Tok::RParen)?;
+            return Ok(PartitionValues::LessThan(values));
+        }
+        self.expect_kw("IN")?;
+        if wanted.method.is_some_and(|method| method != PartitionMethod::List) {
+            return only("LIST", "IN");
+        }
+        let start = self.tok.start;
+        self.expect(Tok::LParen)?;
+        let rows = self.is(Tok::LParen) && wanted.columns != Some(1);
+        let list = self.comma_list(|p| match p.is(Tok::LParen) {
+            true => {
+                p.bump();
+                let row = p.comma_list(Self::value_in_list)?;
+                if wanted.method.is_some() && wanted.columns.is_none_or(|columns| columns == 1) {
+                    return Err(p.error_because(ROWS, p.tok.start));
+                }
+                if wanted.columns.is_some_and(|columns| columns != row.len()) {
+                    return Err(p.error_because(COLUMN_LISTS, p.tok.start));
+                }
+                p.expect(Tok::RParen)?;
+                Ok(row)
+            }
+            false => Ok(vec![p.value_in_list()?]),
+        })?;
+        self.expect(Tok::RParen)?;
+        if wanted.columns.is_some_and(|columns| columns > 1) && !rows {
+            return Err(self.error_because(COLUMN_LISTS, start));
+        }
+        Ok(PartitionValues::In(list))
+    }
+
+    fn value_in_list(&mut self) -> Result<PartitionValue> {
+        if self.is_kw("MAXVALUE") {
+            return Err(self.error_because("Cannot use MAXVALUE as value in VALUES IN", self.tok.start));
+        }
+        self.partition_value()
+    }
+
+    fn partition_value(&mut self) -> Result<PartitionValue> {
+        if self.eat_kw("MAXVALUE") {
+            return Ok(PartitionValue::MaxValue);
+        }
+        Ok(PartitionValue::Expr(self.expr()?))
+    }
+
+    fn partition_options(&mut self) -> Result<Vec<(String, String)>> {
+        let mut options = Vec::new();
+        loop {
+            self.eat_kw("STORAGE");
+            let names =
+                ["ENGINE", "COMMENT", "DATA", "INDEX", "MAX_ROWS", "MIN_ROWS", "TABLESPACE", "NODEGROUP"];
+            let Some(name) = self.eat_any(&names) else { return Ok(options) };
+            let directory = matches!(name, "DATA" | "INDEX");
+            if directory {
+                self.expect_kw("DIRECTORY")?;
+            }
+            self.eat(Tok::Eq);
+            let value = match name {
+                "ENGINE" | "TABLESPACE" => self.ident_or_string()?,
+                "COMMENT" | "DATA" | "INDEX" => self.catalog_string()?,
+                _ => self.unsigned()?.to_string(),
+            };
+            options.push((if directory { format!("{name} DIRECTORY") } else { name.to_owned() }, value));
+        }
+    }
+
+    /// Of a table whose function is known elsewhere.
+    fn more_partitions(&mut self) -> Result<Vec<PartitionDef>> {
+        self.partition_defs(Wanted { method: None, columns: None, has_sub: false })
+    }
+
+    fn names_or_all(&mut self) -> Result<PartitionNames> {
+        if self.eat_kw("ALL") {
+            return Ok(PartitionNames::All);
+        }
+        Ok(PartitionNames::These(self.comma_list(Self::ident)?))
+    }
+
+    /// What ALTER TABLE does to partitions; `None` if something else comes.
+    pub fn partition_action(&mut self) -> Result<Option<PartitionAction>> {
+        use PartitionAction as A;
+        if self.is_kw("PARTITION") {
+            return Ok(Some(A::By(Box::new(self.partition_clause()?))));
+        }
+        if self.is_kw("REMOVE") && self.next_is("PARTITIONING") {
+            self.bump();
+            self.bump();
+            return Ok(Some(A::Remove));
+        }
+        let verbs = [
+            "ADD",
+            "DROP",
+            "TRUNCATE",
+            "COALESCE",
+            "REORGANIZE",
+            "EXCHANGE",
+            "REBUILD",
+            "REPAIR",
+            "DISCARD",
+            "IMPORT",
+            "OPTIMIZE",
+            "ANALYZE",
+            "CHECK",
+        ];
+        if !self.is_any(&verbs) || !self.next_is("PARTITION") {
+            return Ok(None);
+        }
+        let verb = self.eat_any(&verbs).ok_or_else(|| self.error())?;
+        self.expect_kw("PARTITION")?;
+        if !matches!(verb, "DROP" | "EXCHANGE" | "DISCARD" | "IMPORT") {
+            self.eat_any(&["NO_WRITE_TO_BINLOG", "LOCAL"]);
+        }
+        Ok(Some(match verb {
+            "ADD" if self.eat_kw("PARTITIONS") => A::AddCount(self.partition_count()?),
+            "ADD" => A::Add(self.more_partitions()?),
+            "DROP" => A::Drop(self.comma_list(Self::ident)?),
+            "TRUNCATE" => A::Truncate(self.names_or_all()?),
+            "COALESCE" => A::Coalesce(self.partition_count()?),
+            "REORGANIZE" => match self.is_ident() && !self.is_any(&["INTO"]) {
+                true => {
+                    let names = self.comma_list(Self::ident)?;
+                    self.expect_kw("INTO")?;
+                    A::Reorganize(names, self.more_partitions()?)
+                }
+                false => A::Reorganize(Vec::new(), Vec::new()),
+            },
+            "EXCHANGE" => {
+                let partition = self.ident()?;
+                self.expect_kws(&["WITH", "TABLE"])?;
+                let table = self.object_name()?;
+                let validate = match self.eat_any(&["WITH", "WITHOUT"]) {
+                    Some(word) => {
+                        self.expect_kw("VALIDATION")?;
+                        word == "WITH"
+                    }
+                    None => true,
+                };
+                A::Exchange { partition, table, validate }
+            }
+            "REBUILD" => A::Rebuild(self.names_or_all()?),
+            "ANALYZE" => A::Analyze(self.names_or_all()?),
+            "OPTIMIZE" => A::Maintain(MaintenanceVerb::Optimize, self.names_or_all()?),
+            "CHECK" | "REPAIR" => {
+                let kind = if verb == "CHECK" { MaintenanceVerb::Check } else { MaintenanceVerb::Repair };
+                let names = self.names_or_all()?;
+                let options = ["QUICK", "FAST", "MEDIUM", "EXTENDED", "CHANGED", "USE_FRM"];
+                while self.eat_any(&options).is_some() || self.eat_kws(&["FOR", "UPGRADE"]) {}
+                A::Maintain(kind, names)
+            }
+            _ => {
+                self.names_or_all()?;
+                self.expect_kw("TABLESPACE")?;
+                A::Tablespace(verb)
+            }
+        }))
+    }
+}

@@ -1,0 +1,64 @@
+//! CREATE VIEW and ALTER VIEW.
+
+use rutile_error::{Error, Result};
+
+use crate::ast::{CheckOption, CreateView, Statement, ViewAction, ViewAlgorithm, ViewOptions};
+use crate::grammar::cursor::Parser;
+use crate::lexer::Tok;
+
+impl Parser<'_> {
+    /// `[ALGORITHM = …] [DEFINER = …] [SQL SECURITY …]`
+    pub fn view_options(&mut self) -> Result<ViewOptions> {
+        let mut options = ViewOptions::default();
+        if self.eat_kw("ALGORITHM") {
+            self.expect(Tok::Eq)?;
+            options.algorithm = Some(match self.eat_any(&["UNDEFINED", "MERGE", "TEMPTABLE"]) {
+                Some("MERGE") => ViewAlgorithm::Merge,
+                Some("TEMPTABLE") => ViewAlgorithm::TempTable,
+                Some(_) => ViewAlgorithm::Undefined,
+                None => return Err(self.error()),
+            });
+        }
+        if self.eat_kw("DEFINER") {
+            self.expect(Tok::Eq)?;
+            options.definer = Some(self.account()?);
+        }
+        if self.eat_kws(&["SQL", "SECURITY"]) {
+            let who = self.eat_any(&["DEFINER", "INVOKER"]).ok_or_else(|| self.error())?;
+            options.by_invoker = Some(who == "INVOKER");
+        }
+        Ok(options)
+    }
+
+    /// From the name on; `CREATE … VIEW` is consumed.
+    pub fn create_view(&mut self, or_replace: bool, options: ViewOptions) -> Result<Statement> {
+        let action = match or_replace {
+            true => ViewAction::CreateOrReplace,
+            false if self.eat_if_not_exists()? => ViewAction::CreateIfNotExists,
+            false => ViewAction::Create,
+        };
+        self.view(action, options)
+    }
+
+    /// `name [(columns)] AS query [WITH … CHECK OPTION]`
+    pub fn view(&mut self, action: ViewAction, options: ViewOptions) -> Result<Statement> {
+        let name = self.object_name()?;
+        let columns = if self.is(Tok::LParen) { self.paren_list(Self::ident)? } else { Vec::new() };
+        self.expect_kw("AS")?;
+        let query = self.query()?;
+        if query.into.is_some() {
+            return Err(Error::ViewSelectClause { clause: "INTO" });
+        }
+        let mut check = None;
+        for (words, option) in [
+            (&["WITH", "LOCAL", "CHECK", "OPTION"][..], CheckOption::Local),
+            (&["WITH", "CASCADED", "CHECK", "OPTION"], CheckOption::Cascaded),
+            (&["WITH", "CHECK", "OPTION"], CheckOption::Cascaded),
+        ] {
+            if check.is_none() && self.eat_kws(words) {
+                check = Some(option);
+            }
+        }
+        Ok(Statement::CreateView(Box::new(CreateView { action, options, name, columns, query, check })))
+    }
+}

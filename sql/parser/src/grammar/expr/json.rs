@@ -1,0 +1,119 @@
+//! JSON_TABLE and JSON_VALUE, which have clauses of their own.
+
+use rutile_error::{Error, Result};
+
+use crate::ast::{Expr, JsonColumn, JsonOtherwise, JsonTable, JsonValue, Literal, TableRef, UnaryOp};
+use crate::grammar::cursor::Parser;
+use crate::lexer::Tok;
+
+impl Parser<'_> {
+    /// `JSON_TABLE(document, path COLUMNS (…)) [AS] alias`
+    pub fn json_table(&mut self) -> Result<TableRef> {
+        self.bump();
+        self.expect(Tok::LParen)?;
+        let document = self.expr()?;
+        self.expect(Tok::Comma)?;
+        let path = self.string()?;
+        let columns = self.json_columns()?;
+        self.expect(Tok::RParen)?;
+        let Some(alias) = self.table_alias()? else {
+            return Err(Error::TableFunctionMustHaveAlias);
+        };
+        Ok(TableRef::JsonTable(Box::new(JsonTable { document, path, columns, alias })))
+    }
+
+    fn json_columns(&mut self) -> Result<Vec<JsonColumn>> {
+        self.expect_kw("COLUMNS")?;
+        self.nested(|p| p.paren_list(Self::json_column))
+    }
+
+    fn json_column(&mut self) -> Result<JsonColumn> {
+        if self.is_kw("NESTED") && self.next_is("PATH") {
+            self.bump();
+            self.bump();
+            let path = self.string()?;
+            return Ok(JsonColumn::Nested { path, columns: self.json_columns()? });
+        }
+        let name = self.ident()?;
+        if self.eat_kws(&["FOR", "ORDINALITY"]) {
+            return Ok(JsonColumn::Ordinality(name));
+        }
+        let ty = self.data_type()?;
+        let exists = self.eat_kw("EXISTS");
+        self.expect_kw("PATH")?;
+        let path = self.string()?;
+        if exists {
+            return Ok(JsonColumn::Exists { name, ty, path });
+        }
+        let (mut on_empty, mut on_error) = (None, None);
+        while let Some(what) = self.json_otherwise(&|literal| match literal {
+            Literal::Str { .. } => Ok(literal),
+            _ => {
+                Err(Error::not_supported("non-string DEFAULT value for a column in a JSON_TABLE expression"))
+            }
+        })? {
+            self.expect_kw("ON")?;
+            let place = match self.eat_any(&["EMPTY", "ERROR"]) {
+                Some("EMPTY") => &mut on_empty,
+                Some(_) => &mut on_error,
+                None => return Err(self.error()),
+            };
+            if place.replace(what).is_some() {
+                return Err(self.error());
+            }
+        }
+        let (on_empty, on_error) = (on_empty.unwrap_or_default(), on_error.unwrap_or_default());
+        Ok(JsonColumn::Value { name, ty, path, on_empty, on_error })
+    }
+
+    /// `NULL`, `ERROR` or `DEFAULT literal`, or nothing.
+    fn json_otherwise(
+        &mut self,
+        check: &dyn Fn(Literal) -> Result<Literal>,
+    ) -> Result<Option<JsonOtherwise>> {
+        Ok(Some(match self.eat_any(&["NULL", "ERROR", "DEFAULT"]) {
+            Some("NULL") => JsonOtherwise::Null,
+            Some("ERROR") => JsonOtherwise::Error,
+            Some(_) => {
+                let at = self.tok.start;
+                let negative = self.eat(Tok::Minus);
+                let literal = match self.primary()? {
+                    Expr::Literal(literal) if literal != Literal::Null => check(literal)?,
+                    _ => return Err(self.error_at(at)),
+                };
+                let literal = Expr::Literal(literal);
+                JsonOtherwise::Default(match negative {
+                    true => Expr::Unary { op: UnaryOp::Neg, expr: Box::new(literal) },
+                    false => literal,
+                })
+            }
+            None => return Ok(None),
+        }))
+    }
+
+    /// What stands between the parentheses of `JSON_VALUE(document, path [RETURNING type] [… ON EMPTY] [… ON ERROR])`.
+    pub fn json_value(&mut self) -> Result<Expr> {
+        let document = self.expr()?;
+        self.expect(Tok::Comma)?;
+        let at = self.tok.start;
+        let path = match self.primary()? {
+            Expr::Literal(Literal::Str { value, .. }) => String::from_utf8_lossy(&value).into_owned(),
+            _ => return Err(self.error_at(at)),
+        };
+        let returning = if self.eat_kw("RETURNING") { Some(self.cast_type()?) } else { None };
+        let (mut on_empty, mut on_error) = (None, None);
+        while on_error.is_none()
+            && let Some(what) = self.json_otherwise(&Ok)?
+        {
+            self.expect_kw("ON")?;
+            if on_empty.is_none() && self.eat_kw("EMPTY") {
+                on_empty = Some(what);
+            } else {
+                self.expect_kw("ERROR")?;
+                on_error = Some(what);
+            }
+        }
+        let (on_empty, on_error) = (on_empty.unwrap_or_default(), on_error.unwrap_or_default());
+        Ok(Expr::JsonValue(Box::new(JsonValue { document, path, returning, on_empty, on_error })))
+    }
+}

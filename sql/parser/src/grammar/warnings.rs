@@ -1,0 +1,102 @@
+//! What a text says that MySQL will not read for ever: its warnings, word for word.
+
+use rutile_expr::context::{Level, Warning};
+
+use super::cursor::Parser;
+use crate::ast::{DataType, TypeName};
+
+const UTF8: &str = "'utf8' is currently an alias for the character set UTF8MB3, but will be an alias for UTF8MB4 in a future release. Please consider using UTF8MB4 in order to be unambiguous.";
+const NATIONAL: &str = "NATIONAL/NCHAR/NVARCHAR implies the character set UTF8MB3, which will be replaced by UTF8MB4 in a future release. Please consider using CHAR(x) CHARACTER SET UTF8MB4 in order to be unambiguous.";
+const ZEROFILL: &str = "The ZEROFILL attribute is deprecated and will be removed in a future release. Use the LPAD function to zero-pad numbers, or store the formatted numbers in a CHAR column.";
+const WIDTH: &str = "Integer display width is deprecated and will be removed in a future release.";
+const DIGITS: &str = "Specifying number of digits for floating point data types is deprecated and will be removed in a future release.";
+const UNSIGNED: &str = "UNSIGNED for decimal and floating point data types is deprecated and support for it will be removed in a future release.";
+
+impl Parser<'_> {
+    /// Something for which there is nothing else.
+    pub fn obsolete(&mut self, what: &str) {
+        self.warn(1681, format!("'{what}' is deprecated and will be removed in a future release."));
+    }
+
+    /// Something that is written otherwise today.
+    pub fn deprecated(&mut self, what: &str, instead: &str) {
+        self.warn(1287, replaced(what, instead));
+    }
+
+    /// Calls of functions that have successors.
+    pub fn note_call(&mut self, name: &str) {
+        let message = match name.to_ascii_lowercase().as_str() {
+            "found_rows" => "FOUND_ROWS() is deprecated and will be removed in a future release. Consider using COUNT(*) instead.".to_owned(),
+            "json_merge" => replaced("JSON_MERGE", "JSON_MERGE_PRESERVE/JSON_MERGE_PATCH"),
+            "master_pos_wait" => replaced("MASTER_POS_WAIT", "SOURCE_POS_WAIT"),
+            _ => return,
+        };
+        self.call_warnings.push(Warning { level: Level::Warning, code: 1287, message });
+    }
+
+    /// The name of a character set.
+    pub fn note_charset(&mut self, name: &str) {
+        self.warnings.extend(of_charset(name));
+    }
+
+    /// The name of a collation, where it is a column's, a table's or the connection's.
+    pub fn note_collation(&mut self, name: &str) {
+        self.warnings.extend(of_collation(name));
+    }
+
+    /// NCHAR and its like, N'…'.
+    pub fn note_national(&mut self) {
+        self.warn(3720, NATIONAL);
+    }
+
+    /// A number's type. `unsigned` is whether it was written.
+    pub fn note_number_type(&mut self, ty: &DataType, unsigned: bool) {
+        use TypeName as T;
+        if ty.zerofill {
+            self.warn(1681, ZEROFILL);
+        }
+        match ty.name {
+            T::TinyInt | T::SmallInt | T::MediumInt | T::Int | T::BigInt if ty.length.is_some() => {
+                self.warn(1681, WIDTH);
+            }
+            T::Float | T::Double | T::Decimal => {
+                if ty.name != T::Decimal && ty.decimals.is_some() {
+                    self.warn(1681, DIGITS);
+                }
+                if unsigned {
+                    self.warn(1681, UNSIGNED);
+                }
+            }
+            T::Year if ty.length == Some(4) => self.deprecated("YEAR(4)", "YEAR"),
+            _ => {}
+        }
+    }
+}
+
+fn replaced(what: &str, instead: &str) -> String {
+    format!("'{what}' is deprecated and will be removed in a future release. Please use {instead} instead")
+}
+
+fn warning(code: u16, message: String) -> Warning {
+    Warning { level: Level::Warning, code, message }
+}
+
+/// What is said of a character set's name.
+pub fn of_charset(name: &str) -> Option<Warning> {
+    match name {
+        "utf8" => Some(warning(3719, UTF8.to_owned())),
+        "utf8mb3" | "ucs2" | "macroman" | "macce" | "dec8" | "hp8" => {
+            Some(warning(1287, replaced(name, "utf8mb4")))
+        }
+        _ => None,
+    }
+}
+
+/// What is said of a collation's name.
+pub fn of_collation(name: &str) -> Option<Warning> {
+    let rest = name.strip_prefix("utf8mb3_").or_else(|| name.strip_prefix("utf8_"))?;
+    let message = format!(
+        "'utf8mb3_{rest}' is a collation of the deprecated character set UTF8MB3. Please consider using UTF8MB4 with an appropriate collation instead."
+    );
+    Some(warning(3778, message))
+}

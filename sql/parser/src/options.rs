@@ -1,0 +1,31 @@
+//! The parts of `sql_mode` that change how SQL text is parsed.
+
+use rutile_expr::SqlMode;
+
+/// What of `sql_mode` changes how text is read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Hash)]
+pub struct ParseOptions {
+    /// `"x"` is an identifier.
+    pub ansi_quotes: bool,
+    /// `||` joins strings.
+    pub pipes_as_concat: bool,
+    /// `\` in a string is an ordinary character.
+    pub no_backslash_escapes: bool,
+    /// `NOT a BETWEEN b AND c` is `(NOT a) BETWEEN b AND c`.
+    pub high_not_precedence: bool,
+    /// Spaces are allowed between a built-in function's name and its parenthesis.
+    pub ignore_space: bool,
+}
+
+impl ParseOptions {
+    /// Those of a session with this `sql_mode`.
+    pub fn of(mode: SqlMode) -> ParseOptions {
+        ParseOptions {
+            ansi_quotes: mode.contains(SqlMode::ANSI_QUOTES),
+            pipes_as_concat: mode.contains(SqlMode::PIPES_AS_CONCAT),
+            no_backslash_escapes: mode.contains(SqlMode::NO_BACKSLASH_ESCAPES),
+            high_not_precedence: mode.contains(SqlMode::HIGH_NOT_PRECEDENCE),
+            ignore_space: mode.contains(SqlMode::IGNORE_SPACE),
+        }
+    }
+}

@@ -1,0 +1,629 @@
+//! What statements that differ in values only have in common: their tokens in one spelling, with `?` for values, `...` for lists of them.
+//!
+//! A digest is MySQL's: the text is the same, and so is its hash, which is made of numbers that MySQL's parser has for the tokens
+//! (`digest_tokens.txt`, asked of a server by `scripts/digest_tokens.py`). Source: MySQL's manual, "Performance Schema Statement Digests
+//! and Sampling"; the shorter forms are made while tokens are added, from the one or two that were added last.
+
+use std::borrow::Cow;
+use std::sync::LazyLock;
+
+use ahash::AHashMap;
+use sha2::{Digest as _, Sha256};
+
+use crate::grammar::parse_one;
+use crate::grammar::types;
+use crate::keywords;
+use crate::lexer::{Lexer, Tok, Token, unescape};
+use crate::options::ParseOptions;
+use rutile_error::{Error, Result};
+
+/// Tokens are collected up to so many bytes: `max_digest_length`.
+const BYTES_MAX: usize = 1024;
+/// Longer words are names.
+const KEYWORD_BYTES_MAX: usize = 40;
+
+/// Keywords with one meaning are written as the last of them.
+const SYNONYMS: &[(&str, &str)] = &[
+    ("ANY", "SOME"),
+    ("BIGINT", "INT8"),
+    ("CHAR", "CHARACTER"),
+    ("COLUMNS", "FIELDS"),
+    ("CURRENT_DATE", "CURDATE"),
+    ("CURRENT_TIME", "CURTIME"),
+    ("CURRENT_TIMESTAMP", "NOW"),
+    ("DATABASE", "SCHEMA"),
+    ("DATABASES", "SCHEMAS"),
+    ("DAY", "SQL_TSI_DAY"),
+    ("DEC", "DECIMAL"),
+    ("DESCRIBE", "EXPLAIN"),
+    ("DISTINCT", "DISTINCTROW"),
+    ("DOUBLE", "FLOAT8"),
+    ("FLOAT", "FLOAT4"),
+    ("GEOMCOLLECTION", "GEOMETRYCOLLECTION"),
+    ("HOUR", "SQL_TSI_HOUR"),
+    ("INT", "INTEGER"),
+    ("INT1", "TINYINT"),
+    ("INT2", "SMALLINT"),
+    ("INT3", "MIDDLEINT"),
+    ("INT4", "INTEGER"),
+    ("LOCALTIME", "NOW"),
+    ("LOCALTIMESTAMP", "NOW"),
+    ("MEDIUMINT", "MIDDLEINT"),
+    ("MID", "SUBSTRING"),
+    ("MINUTE", "SQL_TSI_MINUTE"),
+    ("MONTH", "SQL_TSI_MONTH"),
+    ("NDB", "NDBCLUSTER"),
+    ("QUARTER", "SQL_TSI_QUARTER"),
+    ("REGEXP", "RLIKE"),
+    ("SECOND", "SQL_TSI_SECOND"),
+    ("SESSION_USER", "SYSTEM_USER"),
+    ("SQL_TSI_WEEK", "WEEK"),
+    ("SQL_TSI_YEAR", "YEAR"),
+    ("STD", "STDDEV_POP"),
+    ("STDDEV", "STDDEV_POP"),
+    ("SUBSTR", "SUBSTRING"),
+    ("USER", "SYSTEM_USER"),
+    ("VARCHAR", "VARCHARACTER"),
+    ("VARIANCE", "VAR_POP"),
+];
+
+/// Functions that are keywords only when their parenthesis follows at once.
+const FUNCTIONS: &[&str] = &[
+    "ADDDATE",
+    "BIT_AND",
+    "BIT_OR",
+    "BIT_XOR",
+    "CAST",
+    "COUNT",
+    "CURDATE",
+    "CURTIME",
+    "DATE_ADD",
+    "DATE_SUB",
+    "EXTRACT",
+    "GROUP_CONCAT",
+    "JSON_ARRAYAGG",
+    "JSON_OBJECTAGG",
+    "MAX",
+    "MID",
+    "MIN",
+    "NOW",
+    "POSITION",
+    "SESSION_USER",
+    "STD",
+    "STDDEV",
+    "STDDEV_POP",
+    "STDDEV_SAMP",
+    "SUBDATE",
+    "SUBSTR",
+    "SUBSTRING",
+    "SUM",
+    "SYSDATE",
+    "SYSTEM_USER",
+    "TRIM",
+    "VARIANCE",
+    "VAR_POP",
+    "VAR_SAMP",
+];
+
+/// Words behind which no value begins, so that a sign there is an operator between two values; BY is one, too.
+const ENDS_OF_VALUES: &[&str] = &[")", "TRUE", "FALSE", "BY", "END", "NULL", "}"];
+
+/// Words and signs behind which a value may begin: NULL is one there, and a part of a type or a condition elsewhere.
+const BEGINS_OF_VALUES: &[&str] = &[
+    "(",
+    ",",
+    "=",
+    ":=",
+    "!=",
+    "<=>",
+    "<",
+    "<=",
+    ">",
+    ">=",
+    "+",
+    "-",
+    "*",
+    "/",
+    "%",
+    "|",
+    "&",
+    "^",
+    "~",
+    "<<",
+    ">>",
+    "!",
+    "||",
+    "&&",
+    "ALL",
+    "AND",
+    "BETWEEN",
+    "BINARY",
+    "BY",
+    "CASE",
+    "DEFAULT",
+    "DISTINCTROW",
+    "DIV",
+    "DO",
+    "ELSE",
+    "HAVING",
+    "INTERVAL",
+    "LIKE",
+    "MOD",
+    "NOT",
+    "ON",
+    "OR",
+    "RETURN",
+    "RLIKE",
+    "SELECT",
+    "THEN",
+    "WHEN",
+    "WHERE",
+    "XOR",
+];
+
+/// A token: the place of its text in [`WORDS`].
+type Word = u16;
+
+struct Words {
+    /// Number and text.
+    list: Vec<(u16, &'static str)>,
+    /// Those of hints have a `+` before them.
+    by_text: AHashMap<&'static str, Word>,
+    /// By the keyword as it is written; with it, whether it is one only before a parenthesis.
+    keywords: AHashMap<&'static str, (Word, bool)>,
+    ends_value: Vec<bool>,
+}
+
+static WORDS: LazyLock<Words> = LazyLock::new(|| {
+    let number = |line: &'static str| {
+        let (number, text) = line.split_once(' ').expect("a number and a text");
+        (number.parse().expect("a number"), text)
+    };
+    let mut list: Vec<(u16, &str)> = include_str!("digest_tokens.txt").lines().map(number).collect();
+    let signs = ["(", ")", ",", ".", "+", "-", "*", "/", "%", "^", "&", "~", ":", "@", "{", "}", ";"];
+    list.extend(signs.iter().map(|sign| (u16::from(sign.as_bytes()[0]), *sign)));
+    list.push((u16::from(b'='), "+="));
+    let written = |word: &'static str| {
+        SYNONYMS.iter().find(|(name, _)| *name == word).map_or(word, |(_, written)| written)
+    };
+    let functions = FUNCTIONS.iter().copied();
+    let known = list.iter().map(|(_, text)| *text).collect::<std::collections::HashSet<_>>();
+    // No statement of ours has them; they have a text all the same.
+    let rare: Vec<&str> = keywords::all()
+        .iter()
+        .map(|(word, _)| written(word))
+        .chain(functions.clone().map(written))
+        .filter(|word| !known.contains(word))
+        .collect();
+    list.extend(rare.into_iter().map(|word| (0, word)));
+    let by_text: AHashMap<&str, Word> =
+        list.iter().enumerate().map(|(place, (_, text))| (*text, place as Word)).collect();
+    let mut keywords: AHashMap<&str, (Word, bool)> =
+        functions.map(|word| (word, (by_text[written(word)], true))).collect();
+    keywords.extend(keywords::all().iter().map(|(word, _)| (*word, (by_text[written(word)], false))));
+    let ends_value = list.iter().map(|(_, text)| ENDS_OF_VALUES.contains(text)).collect();
+    for (_, text) in &mut list {
+        *text = text.strip_prefix('+').filter(|word| !word.is_empty()).unwrap_or(text);
+    }
+    Words { list, by_text, keywords, ends_value }
+});
+
+/// Those that rules name.
+struct Marks {
+    value: Word,
+    values: Word,
+    row: Word,
+    rows: Word,
+    wide_row: Word,
+    wide_rows: Word,
+    in_list: Word,
+    name: Word,
+    name_at: Word,
+    column: Word,
+    open: Word,
+    close: Word,
+    comma: Word,
+    dot: Word,
+    minus: Word,
+    plus: Word,
+    at: Word,
+    is_in: Word,
+    by: Word,
+    null: Word,
+}
+
+static MARKS: LazyLock<Marks> = LazyLock::new(|| {
+    let word = |text: &str| WORDS.by_text[text];
+    Marks {
+        value: word("?"),
+        values: word("?, ..."),
+        row: word("(?)"),
+        rows: word("(?) /* , ... */"),
+        wide_row: word("(...)"),
+        wide_rows: word("(...) /* , ... */"),
+        in_list: word("IN (...)"),
+        name: word("name"),
+        name_at: word("name@"),
+        column: word("column"),
+        open: word("("),
+        close: word(")"),
+        comma: word(","),
+        dot: word("."),
+        minus: word("-"),
+        plus: word("+"),
+        at: word("@"),
+        is_in: word("IN"),
+        by: word("BY"),
+        null: word("NULL"),
+    }
+});
+
+enum Piece<'a> {
+    Word(Word),
+    Name(Cow<'a, str>),
+    /// What is left of the `@` in a hint.
+    NameAt(Cow<'a, str>),
+    /// `ORDER BY 1`
+    Column(u32),
+}
+
+/// A statement without its values.
+pub struct Digest<'a> {
+    pieces: Vec<Piece<'a>>,
+    bytes: usize,
+    /// More tokens came than are kept.
+    full: bool,
+    /// For each open parenthesis and the statement itself: whether a list of ORDER BY, GROUP BY or PARTITION BY goes on there.
+    lists: Vec<bool>,
+}
+
+impl<'a> Digest<'a> {
+    /// Of a text up to the end of its first statement.
+    pub fn of(sql: &'a [u8], options: ParseOptions) -> Digest<'a> {
+        let mut digest = Digest { pieces: Vec::with_capacity(32), bytes: 0, full: false, lists: vec![false] };
+        let mut lexer = Lexer::new(sql, options.ansi_quotes, !options.no_backslash_escapes);
+        let mut token = lexer.next_token();
+        while token.kind == Tok::Semicolon {
+            token = lexer.next_token();
+        }
+        while !digest.full && !matches!(token.kind, Tok::Eof | Tok::Semicolon | Tok::Error) {
+            let next = lexer.next_token();
+            digest.add(sql, token, next, options);
+            token = next;
+        }
+        digest
+    }
+
+    /// `DIGEST`: SHA-256 of the tokens' numbers and names.
+    pub fn hash(&self) -> [u8; 32] {
+        let mut bytes = Vec::with_capacity(self.bytes);
+        let name = |bytes: &mut Vec<u8>, word: Word, name: &str| {
+            bytes.extend_from_slice(&WORDS.list[usize::from(word)].0.to_le_bytes());
+            bytes.extend_from_slice(&(name.len() as u16).to_le_bytes());
+            bytes.extend_from_slice(name.as_bytes());
+        };
+        for piece in &self.pieces {
+            match piece {
+                Piece::Word(word) => {
+                    bytes.extend_from_slice(&WORDS.list[usize::from(*word)].0.to_le_bytes());
+                }
+                Piece::Name(text) => name(&mut bytes, MARKS.name, text),
+                Piece::NameAt(text) => name(&mut bytes, MARKS.name_at, text),
+                Piece::Column(number) => {
+                    bytes.extend_from_slice(&WORDS.list[usize::from(MARKS.column)].0.to_le_bytes());
+                    bytes.extend_from_slice(&number.to_le_bytes());
+                }
+            }
+        }
+        Sha256::digest(&bytes).into()
+    }
+
+    /// `DIGEST_TEXT`
+    pub fn text(&self) -> String {
+        let mut out = String::with_capacity(2 * self.bytes);
+        for piece in &self.pieces {
+            match piece {
+                Piece::Word(word) => {
+                    out.push_str(WORDS.list[usize::from(*word)].1);
+                    if *word != MARKS.at {
+                        out.push(' ');
+                    }
+                }
+                Piece::Name(name) => out.extend(["`", name, "` "]),
+                Piece::NameAt(name) => out.extend(["`", name, "`@"]),
+                Piece::Column(number) => out.extend([&number.to_string(), " "]),
+            }
+        }
+        out.truncate(out.trim_end().len());
+        out
+    }
+
+    /// The word that was added `back` words ago; a name hides what is before it.
+    fn last(&self, back: usize) -> Option<Word> {
+        let word = |piece: &Piece<'_>| match piece {
+            Piece::Word(word) => Some(*word),
+            Piece::Column(_) => Some(MARKS.column),
+            Piece::Name(_) | Piece::NameAt(_) => None,
+        };
+        self.pieces.iter().rev().map_while(word).nth(back)
+    }
+
+    fn pop(&mut self, count: usize) {
+        self.pieces.truncate(self.pieces.len() - count);
+        self.bytes -= 2 * count;
+    }
+
+    fn push(&mut self, piece: Piece<'a>) {
+        let bytes = match &piece {
+            Piece::Word(_) => 2,
+            Piece::Name(name) | Piece::NameAt(name) => 4 + name.len(),
+            Piece::Column(_) => 6,
+        };
+        if self.bytes + bytes > BYTES_MAX {
+            self.full = true;
+            return;
+        }
+        self.bytes += bytes;
+        self.pieces.push(piece);
+    }
+
+    fn push_text(&mut self, text: &str) {
+        if let Some(word) = WORDS.by_text.get(text) {
+            self.push(Piece::Word(*word));
+        }
+    }
+
+    fn add(&mut self, sql: &'a [u8], token: Token, next: Token, options: ParseOptions) {
+        let text = &sql[token.start..token.end];
+        match token.kind {
+            Tok::Int | Tok::Decimal | Tok::Float | Tok::HexNum | Tok::BitNum | Tok::HexStr | Tok::BitStr => {
+                if let Some(column) = self.column(token, next, sql) {
+                    return self.push(Piece::Column(column));
+                }
+                self.drop_signs();
+                self.push_value();
+            }
+            Tok::Str | Tok::NationalStr | Tok::Param => self.push_value(),
+            Tok::UserVar => self.user_variable(text),
+            Tok::AtAt => {
+                self.push(Piece::Word(MARKS.at));
+                self.push(Piece::Word(MARKS.at));
+            }
+            Tok::LParen => {
+                self.lists.push(false);
+                self.push(Piece::Word(MARKS.open));
+            }
+            Tok::RParen => {
+                if self.lists.len() > 1 {
+                    self.lists.pop();
+                }
+                self.close();
+            }
+            Tok::QuotedIdent => self.push(Piece::Name(unquoted(text))),
+            Tok::Word => {
+                self.word(text, sql.get(token.end..).unwrap_or_default(), options);
+                self.hint(&sql[token.end..next.start], options);
+            }
+            Tok::Ne => self.push_text("!="),
+            _ => self.push_text(&String::from_utf8_lossy(text)),
+        }
+    }
+
+    /// `ORDER BY 1, 2`: such a number names a column, and is kept.
+    fn column(&self, token: Token, next: Token, sql: &[u8]) -> Option<u32> {
+        let begins = self.last(0) == Some(MARKS.by) || self.last(0) == Some(MARKS.comma);
+        let follows_value = self.last(0) == Some(MARKS.comma)
+            && self.last(1).is_some_and(|word| word == MARKS.value || word == MARKS.values);
+        if token.kind != Tok::Int || !begins || follows_value || self.lists.last() != Some(&true) {
+            return None;
+        }
+        let goes_on: &[&[u8]] = &[
+            b"COLLATE", b"IS", b"AND", b"OR", b"XOR", b"BETWEEN", b"LIKE", b"DIV", b"MOD", b"REGEXP",
+            b"RLIKE", b"NOT", b"IN", b"MEMBER", b"SOUNDS",
+        ];
+        let word = &sql[next.start..next.end];
+        let ends = match next.kind {
+            Tok::Eof | Tok::Semicolon | Tok::Comma | Tok::RParen => true,
+            Tok::Word => !goes_on.iter().any(|other| other.eq_ignore_ascii_case(word)),
+            _ => false,
+        };
+        ends.then(|| std::str::from_utf8(&sql[token.start..token.end]).ok()?.parse().ok()).flatten()
+    }
+
+    /// Signs that belong to the number behind them.
+    fn drop_signs(&mut self) {
+        while let (Some(sign), Some(before)) = (self.last(0), self.last(1)) {
+            let is_sign = sign == MARKS.minus || sign == MARKS.plus;
+            let is_value = before == MARKS.value || before == MARKS.values || before == MARKS.column;
+            if !is_sign || is_value || self.ends_value(before) {
+                return;
+            }
+            self.pop(1);
+        }
+    }
+
+    fn ends_value(&self, word: Word) -> bool {
+        let rows = [MARKS.row, MARKS.rows, MARKS.wide_row, MARKS.wide_rows, MARKS.in_list];
+        rows.contains(&word) || WORDS.ends_value[usize::from(word)]
+    }
+
+    fn push_value(&mut self) {
+        let before = self.last(1).filter(|_| self.last(0) == Some(MARKS.comma));
+        if before.is_some_and(|word| word == MARKS.value || word == MARKS.values) {
+            self.pop(2);
+            return self.push(Piece::Word(MARKS.values));
+        }
+        self.push(Piece::Word(MARKS.value));
+    }
+
+    fn close(&mut self) {
+        let inner = self.last(0).filter(|_| self.last(1) == Some(MARKS.open));
+        let (one, many) = match inner {
+            Some(word) if word == MARKS.value => (MARKS.row, MARKS.rows),
+            Some(word) if word == MARKS.values => (MARKS.wide_row, MARKS.wide_rows),
+            _ => return self.push(Piece::Word(MARKS.close)),
+        };
+        self.pop(2);
+        if self.last(0) == Some(MARKS.comma) && self.last(1).is_some_and(|word| word == one || word == many) {
+            self.pop(2);
+            return self.push(Piece::Word(many));
+        }
+        if self.last(0) == Some(MARKS.is_in) {
+            self.pop(1);
+            return self.push(Piece::Word(MARKS.in_list));
+        }
+        self.push(Piece::Word(one));
+    }
+
+    /// `@name`, of which only a name in backquotes is kept.
+    fn user_variable(&mut self, text: &'a [u8]) {
+        self.push(Piece::Word(MARKS.at));
+        match text.get(1) {
+            None => {}
+            Some(b'`') => self.push(Piece::Name(unquoted(&text[1..]))),
+            Some(_) => self.push_value(),
+        }
+    }
+
+    fn word(&mut self, text: &'a [u8], behind: &[u8], options: ParseOptions) {
+        let mut upper = [0u8; KEYWORD_BYTES_MAX];
+        let known = upper.get_mut(..text.len()).and_then(|upper| {
+            upper.copy_from_slice(text);
+            upper.make_ascii_uppercase();
+            WORDS.keywords.get(std::str::from_utf8(upper).ok()?).copied()
+        });
+        let opens = match options.ignore_space {
+            true => behind.trim_ascii_start().first() == Some(&b'('),
+            false => behind.first() == Some(&b'('),
+        };
+        let known = known.filter(|(_, is_function)| opens || !is_function);
+        let name = String::from_utf8_lossy(text);
+        // What has a dot beside it is a name, whatever it says; but for `@@global.x`.
+        let has_dot = behind.first() == Some(&b'.') && self.last(0) != Some(MARKS.at);
+        if self.last(0) == Some(MARKS.dot) || has_dot {
+            return self.push(Piece::Name(name));
+        }
+        if name.strip_prefix('_').is_some_and(|name| types::is_charset(&name.to_ascii_lowercase())) {
+            return self.push_text("(_charset)");
+        }
+        let Some((word, _)) = known else { return self.push(Piece::Name(name)) };
+        let shown = |word: Option<Word>| word.map_or("", |word| WORDS.list[usize::from(word)].1);
+        // `NOT NULL` is a value where one may stand before the NOT.
+        let before = match shown(self.last(0)) {
+            "NOT" => shown(self.last(1)),
+            before => before,
+        };
+        if word == MARKS.null && BEGINS_OF_VALUES.contains(&before) {
+            return self.push_value();
+        }
+        match WORDS.list[usize::from(word)].1 {
+            "ROLLUP" if shown(self.last(0)) == "WITH" => {
+                self.pop(1);
+                return self.push_text("WITH ROLLUP");
+            }
+            "BY" => self.set_list(true),
+            "SELECT" | "SET" | "VALUES" | "LIMIT" => self.set_list(false),
+            _ => {}
+        }
+        self.push(Piece::Word(word));
+    }
+
+    fn set_list(&mut self, goes_on: bool) {
+        if let Some(list) = self.lists.last_mut() {
+            *list = goes_on;
+        }
+    }
+
+    /// `/*+ … */` behind the verb.
+    fn hint(&mut self, between: &'a [u8], options: ParseOptions) {
+        let Some(inner) = between.trim_ascii_start().strip_prefix(b"/*+") else { return };
+        let inner = &inner[..memchr::memmem::find(inner, b"*/").unwrap_or(inner.len())];
+        if inner.trim_ascii().is_empty() {
+            return;
+        }
+        self.push_text("/*+");
+        let mut lexer = Lexer::new(inner, true, true);
+        loop {
+            let token = lexer.next_token();
+            let text = &inner[token.start..token.end];
+            match token.kind {
+                Tok::Eof | Tok::Error => break,
+                // `16M`
+                Tok::Word if text[0].is_ascii_digit() => self.push_value(),
+                Tok::Word => {
+                    let name = String::from_utf8_lossy(text);
+                    match WORDS.by_text.get(format!("+{}", name.to_ascii_uppercase()).as_str()) {
+                        Some(word) => self.push(Piece::Word(*word)),
+                        None => self.push(Piece::Name(name)),
+                    }
+                }
+                Tok::UserVar if text.len() > 1 => {
+                    let name = match text[1] {
+                        b'`' | b'"' => unquoted(&text[1..]),
+                        _ => String::from_utf8_lossy(&text[1..]),
+                    };
+                    match self.pieces.pop() {
+                        Some(Piece::Name(table)) => self.pieces.push(Piece::NameAt(table)),
+                        other => {
+                            self.pieces.extend(other);
+                            self.push(Piece::Word(MARKS.at));
+                        }
+                    }
+                    self.push(Piece::Name(name));
+                }
+                Tok::Eq => self.push_text("+="),
+                _ => self.add(inner, token, token, options),
+            }
+        }
+        self.push_text("*/");
+    }
+}
+
+/// The name in a text with its quotes.
+fn unquoted(text: &[u8]) -> Cow<'_, str> {
+    let inner = &text[1..text.len() - 1];
+    match memchr::memchr(text[0], inner) {
+        None => String::from_utf8_lossy(inner),
+        Some(_) => Cow::Owned(String::from_utf8_lossy(&unescape(inner, text[0], false)).into_owned()),
+    }
+}
+
+/// Hash and text of a statement, which must be one.
+pub fn digest(sql: &[u8], options: ParseOptions) -> Result<([u8; 32], String)> {
+    let parsed = parse_one(sql, options).map_err(|error| Error::Mysql {
+        code: 3676,
+        state: "HY000",
+        message: format!("Could not parse argument to digest function: \"{error}\"."),
+    })?;
+    let digest = Digest::of(&sql[..parsed.end], options);
+    Ok((digest.hash(), digest.text()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn digests_are_those_of_mysql() {
+        let cases = [
+            (
+                "select a, t.b, 'x', 1 + 2, -1, a -1, null, true, @a from t as q where a in (1,2) and b in (1) limit 1;",
+                "SELECT `a` , `t` . `b` , ?, ... + ?, ... , `a` - ?, ... , TRUE , @? FROM `t` AS `q` WHERE `a` IN (...) AND `b` IN (...) LIMIT ?",
+            ),
+            ("insert into t values (1),(2),(3,4)", "INSERT INTO `t` VALUES (?) /* , ... */ , (...)"),
+            (
+                "select max(a), max (a), t.max from t where a is null order by 1 desc, 2",
+                "SELECT MAX ( `a` ) , `max` ( `a` ) , `t` . `max` FROM `t` WHERE `a` IS NULL ORDER BY 1 DESC , 2",
+            ),
+            (
+                "select distinct _utf8'x', a->'$.x' from `t`",
+                "SELECT DISTINCTROW (_charset) ? , `a` -> ? FROM `t`",
+            ),
+        ];
+        for (sql, text) in cases {
+            assert_eq!(digest(sql.as_bytes(), ParseOptions::default()).unwrap().1, text);
+        }
+        let (hash, _) = digest(b"select 1", ParseOptions::default()).unwrap();
+        assert_eq!(hex::encode(hash), "d1b44b0c19af710b5a679907e284acd2ddc285201794bc69a2389d77baedddae");
+    }
+}

@@ -1,0 +1,5 @@
+//! Transformations of SQL text that work on tokens: digests, parameterization, and optimizer hint substitution.
+
+pub mod digest;
+pub mod normalize;
+pub mod rehint;

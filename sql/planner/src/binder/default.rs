@@ -1,0 +1,157 @@
+//! Expressions that a table keeps as texts (defaults, generated columns, CHECK constraints), bound over its rows.
+
+use std::collections::HashSet;
+use std::rc::Rc;
+
+use rutile_expr::types::{FieldType, MysqlType};
+use rutile_expr::{Expr, registry};
+
+use super::scope::{Clause, Scope, ScopeChain};
+use super::{BindContext, Binder, ExprScope};
+use crate::context::RowRules;
+use crate::plan::InsertTarget;
+use crate::plan::schema::OutputColumn;
+use rutile_catalog::model::{ColumnDefault, ColumnInfo, TableInfo};
+use rutile_error::{Error, Result};
+use rutile_parser::ast;
+
+/// The table's expression defaults: offset of the column, and the expression over the row (`Expr::Column(offset)`).
+pub fn bind_defaults(db: &str, table: &TableInfo, ctx: BindContext<'_>) -> Result<Vec<(usize, Expr)>> {
+    Binder::new(ctx, 0).defaults_over_row(db, table)
+}
+
+/// The table's enforced CHECK constraints and generated columns.
+pub fn bind_rules(table: &TableInfo, ctx: BindContext<'_>) -> Result<RowRules> {
+    let mut binder = Binder::new(ctx, 0);
+    binder.own_columns = &table.columns;
+    let row = row_of(written_columns(&table.columns))?;
+    let mut rules = RowRules { router: super::bind_router(table, ctx)?, ..RowRules::default() };
+    for check in table.checks.iter().filter(|check| check.enforced) {
+        rules.checks.push((check.name.clone(), binder.bind_text(&check.expr, &row)?));
+    }
+    for (offset, column) in table.columns.iter().enumerate() {
+        if let Some(generated) = &column.generated {
+            rules.generated.push((offset, binder.bind_text(&generated.expr, &row)?));
+        }
+    }
+    Ok(rules)
+}
+
+/// An expression over these columns by offset.
+pub fn bind_over_columns(text: &str, columns: &[ColumnInfo], ctx: BindContext<'_>) -> Result<Expr> {
+    let mut binder = Binder::new(ctx, 0);
+    binder.own_columns = columns;
+    binder.bind_text(text, &row_of(written_columns(columns))?)
+}
+
+/// All columns of a row by offset, also those that nobody can name any more, or not yet: they are written. Each name stands for one.
+fn written_columns(all: &[ColumnInfo]) -> Vec<OutputColumn> {
+    let mut names = HashSet::with_capacity(all.len());
+    let mut columns = Vec::with_capacity(all.len());
+    for (offset, column) in all.iter().enumerate().filter(|(_, column)| !column.hidden) {
+        if names.insert(column.name.to_lowercase()) {
+            columns.push(OutputColumn::computed(offset, &column.name, column.ty.clone()));
+        }
+    }
+    columns
+}
+
+/// What names mean in an expression over these columns.
+fn row_of(columns: impl IntoIterator<Item = OutputColumn>) -> Result<Rc<ScopeChain>> {
+    let mut scope = Scope::default();
+    scope.add_table("", "", columns.into_iter().map(|column| (column, true)))?;
+    Ok(Rc::new(ScopeChain::new(scope, None)))
+}
+
+/// The SET clause of LOAD DATA: offset of the column, and the value over a row of the table with the `variables` behind it.
+pub fn bind_load(
+    target: &InsertTarget,
+    variables: &[(&str, FieldType)],
+    assignments: &[ast::Assignment],
+    ctx: BindContext<'_>,
+) -> Result<Vec<(usize, Expr)>> {
+    let (mut binder, table) = (Binder::new(ctx, 0), &target.table);
+    for (position, (name, ty)) in variables.iter().enumerate() {
+        let column = OutputColumn::computed(table.columns.len() + position, *name, ty.clone());
+        binder.fields.insert(name.to_lowercase(), column);
+    }
+    let mut scope = Scope::default();
+    let columns = target.columns.iter().map(|column| {
+        let ty = table.columns[column.offset].ty.clone();
+        (OutputColumn::computed(column.offset, &column.name, ty), true)
+    });
+    scope.add_table("", &target.name, columns)?;
+    let chain = Rc::new(ScopeChain::new(scope, None));
+    let mut bound = Vec::with_capacity(assignments.len());
+    for ast::Assignment { column, value } in assignments {
+        let offset = target.offset(&column.name);
+        let offset = offset.ok_or_else(|| Error::bad_field(column.name.clone(), "field list"))?;
+        let value = match value {
+            ast::Expr::Default(None) => binder.default_constant(&table.columns[offset])?,
+            value => binder.bind_expr(value, &mut ExprScope::new(&chain, Clause::FieldList))?,
+        };
+        bound.push((offset, value));
+    }
+    match binder.subqueries.is_empty() {
+        true => Ok(bound),
+        false => Err(Error::not_supported("subqueries in LOAD DATA … SET")),
+    }
+}
+
+impl Binder<'_> {
+    /// As [`bind_defaults`].
+    pub(super) fn defaults_over_row(&mut self, db: &str, table: &TableInfo) -> Result<Vec<(usize, Expr)>> {
+        let mut bound = Vec::new();
+        for (offset, column) in table.public_columns() {
+            if let ColumnDefault::Expr(text) = &column.default {
+                let columns =
+                    self.row_columns(db, table, &table.name, 0).into_iter().map(|(column, _)| column);
+                bound.push((offset, self.bind_default(text, columns)?));
+            }
+        }
+        Ok(bound)
+    }
+
+    /// A default's text over these columns.
+    pub(super) fn bind_default(
+        &mut self,
+        text: &str,
+        columns: impl IntoIterator<Item = OutputColumn>,
+    ) -> Result<Expr> {
+        self.bind_text(text, &row_of(columns)?)
+    }
+
+    fn bind_text(&mut self, text: &str, row: &Rc<ScopeChain>) -> Result<Expr> {
+        let mut names = ExprScope::new(row, Clause::FieldList);
+        match rutile_parser::parse_expr(text)? {
+            // Its elements are converted when the row is written.
+            ast::Expr::Cast { expr, array: true, .. } => {
+                let document = self.bind_expr(&expr, &mut names)?;
+                let json = FieldType::new(MysqlType::Json);
+                let is_json = document.field_type().tp == json.tp;
+                Ok(if is_json { document } else { registry::explicit_cast(document, json) })
+            }
+            expr => self.bind_expr(&expr, &mut names),
+        }
+    }
+
+    /// `DEFAULT(column)`: its constant; computed defaults have none.
+    pub(super) fn default_constant(&mut self, info: &ColumnInfo) -> Result<Expr> {
+        use ColumnDefault as D;
+        let typed_null =
+            || Expr::literal(rutile_expr::types::Datum::Null, info.ty.clone().with_not_null(false));
+        match &info.default {
+            D::Null | D::CurrentTimestamp => Ok(typed_null()),
+            D::None => Err(Error::NoDefaultForField { column: info.name.clone() }),
+            D::Value(_) => {
+                let value = rutile_catalog::table::constraint::default_value(&self.ctx.statement.eval, info)?;
+                Ok(Expr::literal(value, info.ty.clone()))
+            }
+            D::Expr(_) => Err(Error::Mysql {
+                code: 3773,
+                state: "HY000",
+                message: "DEFAULT function cannot be used with default value expressions".into(),
+            }),
+        }
+    }
+}

@@ -1,0 +1,47 @@
+//! DELETE.
+
+use crate::binder::Binder;
+use crate::plan::TableAction;
+use crate::plan::dml::DeletePlan;
+use crate::plan::logical::LogicalPlan;
+use rutile_catalog::privilege::Privileges;
+use rutile_error::{Error, Result};
+use rutile_parser::ast;
+
+impl Binder<'_> {
+    pub(crate) fn bind_delete(&mut self, delete: &ast::Delete) -> Result<DeletePlan<LogicalPlan>> {
+        if let Some(with) = &delete.with {
+            self.add_ctes(with, None)?;
+        }
+        self.asked = match delete.targets.is_empty() {
+            true => &[Privileges::DELETE],
+            false => &[Privileges::SELECT, Privileges::DELETE],
+        };
+        let mut source = self.bind_source(&delete.from, delete.where_.as_ref())?;
+        let mut targets = Vec::new();
+        if let ([], [ast::TableRef::Table(only)]) = (&delete.targets[..], &delete.from[..]) {
+            let table = only.alias.clone().unwrap_or_else(|| only.name.name.clone());
+            let target = self.deleted(&source.scans, &ast::ObjectName::bare(table.clone()))?;
+            targets.push(target.ok_or(Error::NonUpdatableTable { table, statement: "DELETE" })?);
+        }
+        for name in &delete.targets {
+            let unknown =
+                || Error::UnknownTable { table: name.name.clone(), clause: "MULTI DELETE".to_owned() };
+            let is_read = source.chain.scope.has_table(name.schema.as_deref(), &name.name);
+            let target = match self.deleted(&source.scans, name)? {
+                None if is_read => {
+                    return Err(Error::NonUpdatableTable { table: name.name.clone(), statement: "DELETE" });
+                }
+                target => target.ok_or_else(unknown)?,
+            };
+            if targets.contains(&target) {
+                return Err(Error::NonUniqTable { table: name.name.clone() });
+            }
+            targets.push(target);
+        }
+        self.note_changed(TableAction::Delete, &source.scans, &targets);
+        self.sort_and_limit(&mut source, &delete.order_by, delete.limit.as_ref())?;
+        let (reader, targets) = self.reader(source, &targets, &[]);
+        Ok(DeletePlan { reader, targets, ignore: delete.ignore })
+    }
+}

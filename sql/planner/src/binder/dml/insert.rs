@@ -1,0 +1,366 @@
+//! INSERT and REPLACE.
+
+use std::collections::HashSet;
+use std::rc::Rc;
+
+use rutile_expr::context::Level;
+
+use crate::binder::scope::{Clause, Scope, ScopeChain, ScopeColumn, same};
+use crate::binder::{BindContext, Binder, ExprScope};
+use crate::plan::dml::{Assignment, InsertPlan, InsertSource, InsertTarget, InsertValue};
+use crate::plan::logical::LogicalPlan;
+use crate::plan::schema::OutputColumn;
+use rutile_catalog::model::{ColumnDefault, TableInfo, TableKind};
+use rutile_catalog::privilege::Privileges;
+use rutile_error::{Error, Result};
+use rutile_parser::ast;
+
+/// What LOAD DATA fills.
+pub fn load_target(load: &ast::LoadData, ctx: BindContext<'_>) -> Result<InsertTarget> {
+    let refused = || Error::not_supported("LOAD DATA into a view that checks rows by a subquery");
+    let name = |target: &ast::LoadTarget| match target {
+        ast::LoadTarget::Column(name) => Some(name.clone()),
+        ast::LoadTarget::UserVar(_) => None,
+    };
+    let listed: Vec<String> = load.columns.iter().filter_map(name).collect();
+    let listed = (!load.columns.is_empty()).then_some(&listed[..]);
+    let mut binder = Binder::new(ctx, 0);
+    let wanted = match load.on_conflict {
+        ast::LoadConflict::Replace => Privileges::INSERT.or(Privileges::DELETE),
+        _ => Privileges::INSERT,
+    };
+    let target = binder.insert_target(&load.table, listed, wanted, "LOAD")?;
+    if !binder.subqueries.is_empty() {
+        return Err(refused());
+    }
+    let InsertTarget { db, table, name, columns, view } = target;
+    let view = view.map(|view| view.planned(&mut |_| Err(refused()))).transpose()?;
+    Ok(InsertTarget { db, table, name, columns, view })
+}
+
+/// More ids than the columns of two rows take.
+const ROW_IDS_MAX: usize = 4096;
+
+impl Binder<'_> {
+    pub(crate) fn bind_insert(&mut self, insert: &ast::Insert) -> Result<InsertPlan<LogicalPlan>> {
+        let mut wanted = Privileges::INSERT;
+        if insert.replace {
+            wanted = wanted.or(Privileges::DELETE);
+        }
+        if !insert.on_duplicate.is_empty() {
+            wanted = wanted.or(Privileges::UPDATE);
+        }
+        let listed = insert.has_columns.then_some(&insert.columns[..]);
+        let target = self.insert_target(&insert.table, listed, wanted, "INSERT")?;
+        let columns = insert_columns(insert, &target)?;
+        let source = match &insert.source {
+            ast::InsertSource::Values(rows) => {
+                InsertSource::Values(self.bind_values_rows(rows, insert, &columns, &target)?)
+            }
+            ast::InsertSource::Query(query) => {
+                let named = read_on_duplicate(insert, query, &target);
+                let plan = match named.is_empty() {
+                    true => self.bind_query(query, None)?,
+                    false => self.bind_query(&also_selecting(query, &named), None)?,
+                };
+                if plan.schema().len() != columns.len() + named.len() {
+                    return Err(Error::WrongValueCountOnRow { row: 1 });
+                }
+                columns.iter().try_for_each(|offset| refuse_value(&target.table, *offset))?;
+                InsertSource::Query(Box::new(plan))
+            }
+        };
+        let on_duplicate = self.bind_on_duplicate(insert, &target, &columns, &source)?;
+        let InsertTarget { db, table, view, .. } = target;
+        let defaults = self.defaults_over_row(&db, &table)?;
+        let partitions = table.named_partitions(&insert.partitions)?;
+        Ok(InsertPlan {
+            db,
+            table,
+            defaults,
+            columns,
+            source,
+            on_duplicate,
+            ignore: insert.ignore,
+            replace: insert.replace,
+            partitions,
+            view,
+        })
+    }
+
+    /// What is inserted into: the table, or the one behind the view. The first ids from now on are the table's columns by offset, the
+    /// next ones the new row's.
+    pub(crate) fn insert_target(
+        &mut self,
+        name: &ast::ObjectName,
+        listed: Option<&[String]>,
+        wanted: Privileges,
+        statement: &'static str,
+    ) -> Result<InsertTarget<LogicalPlan>> {
+        let (db, table) = self.resolve_table(name, &[wanted])?;
+        let access = self.access();
+        if table.kind == TableKind::System {
+            return Err(access.denied_database(&db));
+        }
+        if listed.is_none() {
+            // As for `*`: the whole table is refused where one of its columns is.
+            let columns = table.public_columns().map(|(_, column)| column.name.as_str());
+            if access.check_columns(Privileges::INSERT, &db, &table.name, columns).is_err() {
+                return Err(access.denied(Privileges::INSERT, &table.name));
+            }
+        }
+        if table.kind == TableKind::View {
+            self.next_id = ROW_IDS_MAX;
+            return self.bind_insert_view(name, listed, statement);
+        }
+        self.next_id = 2 * table.columns.len();
+        Ok(InsertTarget::of_table(db, table))
+    }
+
+    fn bind_values_rows(
+        &mut self,
+        rows: &[Vec<ast::Expr>],
+        insert: &ast::Insert,
+        columns: &[usize],
+        target: &InsertTarget<LogicalPlan>,
+    ) -> Result<Vec<Vec<InsertValue>>> {
+        let (db, table) = (&target.db, &target.table);
+        let mut scope = Scope::default();
+        scope.add_table(db, &target.name, named_columns(target, &target.name, 0))?;
+        let chain = Rc::new(ScopeChain::new(scope, None));
+        let mut names = ExprScope::new(&chain, Clause::FieldList);
+        names.once = true;
+        self.assigning = rows.iter().flatten().any(ast::Expr::assigns);
+        let ignored = self.ignored_columns(rows, columns, table);
+        let mut bound = Vec::with_capacity(rows.len());
+        for (i, row) in rows.iter().enumerate() {
+            // `VALUES ()` is a row of defaults where no columns were listed.
+            let all_default = row.is_empty() && !insert.has_columns;
+            if row.len() != columns.len() && !all_default {
+                return Err(Error::WrongValueCountOnRow { row: i + 1 });
+            }
+            let mut values = Vec::with_capacity(columns.len());
+            for (value, offset) in row.iter().zip(columns) {
+                if ignored.contains(offset) {
+                    values.push(InsertValue::Default);
+                    continue;
+                }
+                if !matches!(value, ast::Expr::Default(None)) {
+                    refuse_value(table, *offset)?;
+                }
+                values.push(match (value, &table.columns[*offset].default) {
+                    (ast::Expr::Default(None), ColumnDefault::Expr(text)) => {
+                        let row = self.row_columns(db, table, &table.name, 0);
+                        InsertValue::Expr(self.bind_default(text, row.into_iter().map(|(c, _)| c))?)
+                    }
+                    _ => self.bind_value(value, &mut names)?,
+                });
+            }
+            values.resize(columns.len(), InsertValue::Default);
+            bound.push(values);
+        }
+        names.reject_applies("a correlated subquery in VALUES")?;
+        Ok(bound)
+    }
+
+    /// The generated columns whose values do not count, with a warning each: without strict mode, in which dumps by MariaDB's mysqldump
+    /// are read. They have values for all columns.
+    fn ignored_columns(&self, rows: &[Vec<ast::Expr>], columns: &[usize], table: &TableInfo) -> Vec<usize> {
+        let eval = &self.ctx.statement.eval;
+        if eval.sql_mode.is_strict() {
+            return Vec::new();
+        }
+        let is_given = |place: usize| {
+            rows.iter()
+                .any(|row| row.get(place).is_some_and(|value| !matches!(value, ast::Expr::Default(None))))
+        };
+        let mut ignored = Vec::new();
+        for (place, offset) in columns.iter().enumerate() {
+            if let Err(error) = refuse_value(table, *offset)
+                && is_given(place)
+            {
+                eval.warnings.push(Level::Warning, error.code(), error.to_string());
+                ignored.push(*offset);
+            }
+        }
+        ignored
+    }
+
+    pub(crate) fn bind_value(&mut self, value: &ast::Expr, names: &mut ExprScope<'_>) -> Result<InsertValue> {
+        match value {
+            ast::Expr::Default(None) => Ok(InsertValue::Default),
+            expr => Ok(InsertValue::Expr(self.bind_expr(expr, names)?)),
+        }
+    }
+
+    fn bind_on_duplicate(
+        &mut self,
+        insert: &ast::Insert,
+        target: &InsertTarget<LogicalPlan>,
+        columns: &[usize],
+        source: &InsertSource<LogicalPlan>,
+    ) -> Result<Vec<Assignment>> {
+        let (db, table) = (&target.db, &target.table);
+        if insert.on_duplicate.is_empty() {
+            return Ok(Vec::new());
+        }
+        let width = table.columns.len();
+        let mut scope = Scope::default();
+        scope.add_table(db, &target.name, named_columns(target, &target.name, 0))?;
+        if let Some((alias, names)) = &insert.row_alias {
+            if !names.is_empty() && names.len() != columns.len() {
+                return Err(Error::DifferentColumnCounts);
+            }
+            let mut new_row = named_columns(target, alias, width);
+            for (column, _) in &mut new_row {
+                column.db.clear();
+                let place = columns.iter().position(|offset| width + offset == column.id);
+                if let Some(name) = place.and_then(|place| names.get(place)) {
+                    column.name.clone_from(name);
+                }
+            }
+            scope.add_table(db, alias, new_row)?;
+        }
+        if let InsertSource::Query(plan) = source {
+            let (listed, named) = plan.schema().columns.split_at(columns.len());
+            let known = scope.columns.iter().map(|c| &c.column).chain(named);
+            let known: HashSet<String> = known.map(|column| column.name.to_lowercase()).collect();
+            let listed = listed.iter().filter(|c| !known.contains(&c.name.to_lowercase()));
+            let of_source = |column: &OutputColumn| ScopeColumn {
+                column: column.clone(),
+                visible: true,
+                merged_away: false,
+                place: 0,
+            };
+            scope.columns.extend(listed.chain(named).map(of_source));
+        }
+        let chain = Rc::new(ScopeChain::new(scope, None));
+        let mut names = ExprScope::new(&chain, Clause::FieldList);
+        names.values_row = Some(width);
+        let mut assignments = Vec::with_capacity(insert.on_duplicate.len());
+        for assignment in &insert.on_duplicate {
+            let name = &assignment.column;
+            let of_table = name.table.as_ref().is_none_or(|alias| same(alias, &target.name));
+            let column = target
+                .offset(&name.name)
+                .filter(|_| of_table)
+                .ok_or_else(|| Error::bad_field(name.to_string(), Clause::FieldList.name()))?;
+            if !matches!(assignment.value, ast::Expr::Default(None)) {
+                refuse_value(table, column)?;
+            }
+            let value = match (&assignment.value, &table.columns[column].default) {
+                (ast::Expr::Default(None), ColumnDefault::Expr(text)) => {
+                    let row = self.row_columns(db, table, &table.name, 0);
+                    InsertValue::Expr(self.bind_default(text, row.into_iter().map(|(c, _)| c))?)
+                }
+                (value, _) => self.bind_value(value, &mut names)?,
+            };
+            assignments.push(Assignment { target: 0, column, value });
+        }
+        names.reject_applies("a correlated subquery in ON DUPLICATE KEY UPDATE")?;
+        Ok(assignments)
+    }
+
+    /// The public columns of a row of the table, with ids by offset from `first`.
+    pub(crate) fn row_columns(
+        &self,
+        db: &str,
+        table: &TableInfo,
+        alias: &str,
+        first: usize,
+    ) -> Vec<(OutputColumn, bool)> {
+        let columns = table.public_columns().map(|(offset, column)| {
+            let mut output = OutputColumn::computed(first + offset, &column.name, column.ty.clone());
+            output.table = alias.to_owned();
+            output.db = db.to_owned();
+            output.org_table = table.name.clone();
+            output.org_name = column.name.clone();
+            (output, true)
+        });
+        columns.collect()
+    }
+}
+
+/// The columns of the row that is inserted into, under the names they have in the statement, with ids by offset from `first`.
+fn named_columns(target: &InsertTarget<LogicalPlan>, alias: &str, first: usize) -> Vec<(OutputColumn, bool)> {
+    let columns = target.columns.iter().map(|column| {
+        let info = &target.table.columns[column.offset];
+        let mut output = OutputColumn::computed(first + column.offset, &column.name, info.ty.clone());
+        output.table = alias.to_owned();
+        output.db = target.db.clone();
+        output.org_table = target.table.name.clone();
+        output.org_name = info.name.clone();
+        (output, true)
+    });
+    columns.collect()
+}
+
+/// Generated columns take no values but DEFAULT.
+pub(crate) fn refuse_value(table: &TableInfo, offset: usize) -> Result<()> {
+    let column = &table.columns[offset];
+    match column.generated {
+        Some(_) => Err(Error::ValueForGenerated { column: column.name.clone(), table: table.name.clone() }),
+        None => Ok(()),
+    }
+}
+
+/// The columns of the source's tables that ON DUPLICATE KEY UPDATE names. Rows that were grouped, made distinct or united have none.
+fn read_on_duplicate(
+    insert: &ast::Insert,
+    query: &ast::Query,
+    target: &InsertTarget<LogicalPlan>,
+) -> Vec<ast::ColumnName> {
+    let ast::SetExpr::Select(select) = &query.body else { return Vec::new() };
+    if select.distinct || !select.group_by.is_empty() {
+        return Vec::new();
+    }
+    let is_title = |name: &str| {
+        select
+            .items
+            .iter()
+            .any(|item| matches!(item, ast::SelectItem::Expr { title, .. } if same(title, name)))
+    };
+    let of_source = |name: &&ast::ColumnName| match &name.table {
+        Some(alias) => !same(alias, &target.name),
+        None => target.offset(&name.name).is_none() && !is_title(&name.name),
+    };
+    let mut named: Vec<ast::ColumnName> = Vec::new();
+    for name in
+        insert.on_duplicate.iter().flat_map(|assignment| assignment.value.column_names()).filter(of_source)
+    {
+        if !named.contains(name) {
+            named.push(name.clone());
+        }
+    }
+    named
+}
+
+/// The query with these columns at the end of its list.
+fn also_selecting(query: &ast::Query, named: &[ast::ColumnName]) -> ast::Query {
+    let mut query = query.clone();
+    if let ast::SetExpr::Select(select) = &mut query.body {
+        let item = |name: &ast::ColumnName| ast::SelectItem::Expr {
+            expr: ast::Expr::Column(name.clone()),
+            alias: None,
+            title: name.name.clone(),
+        };
+        select.items.extend(named.iter().map(item));
+    }
+    query
+}
+
+fn insert_columns(insert: &ast::Insert, target: &InsertTarget<LogicalPlan>) -> Result<Vec<usize>> {
+    if !insert.has_columns {
+        return Ok(target.listed().collect());
+    }
+    let mut columns: Vec<usize> = Vec::with_capacity(insert.columns.len());
+    for name in &insert.columns {
+        let offset =
+            target.offset(name).ok_or_else(|| Error::bad_field(name.clone(), Clause::FieldList.name()))?;
+        if columns.contains(&offset) {
+            return Err(Error::FieldSpecifiedTwice { column: name.clone() });
+        }
+        columns.push(offset);
+    }
+    Ok(columns)
+}

@@ -1,0 +1,198 @@
+//! UPDATE, and what it shares with DELETE: a reader whose output begins with whole rows of the targets.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use crate::binder::query::from::From;
+use crate::binder::query::limited;
+use crate::binder::query::locking::for_each_scan;
+use crate::binder::scope::{Clause, ScopeChain};
+use crate::binder::{Binder, ExprScope, Purpose, column_expr};
+use crate::plan::TableAction;
+use crate::plan::dml::{Assignment, DmlTarget, InsertValue, UpdatePlan};
+use crate::plan::logical::{LockClause, LockWait, LogicalPlan, Scan, SortKey};
+use crate::plan::schema::{ColumnId, OutputColumn, Schema};
+use rutile_catalog::model::ColumnDefault;
+use rutile_catalog::privilege::Privileges;
+use rutile_error::{Error, Result};
+use rutile_parser::ast;
+
+/// The rows a statement changes, before they are put in the targets' order.
+pub(crate) struct Source {
+    pub plan: LogicalPlan,
+    pub chain: Rc<ScopeChain>,
+    /// The scans of the FROM clause.
+    pub scans: Vec<Scan>,
+}
+
+impl Binder<'_> {
+    pub(crate) fn bind_update(&mut self, update: &ast::Update) -> Result<UpdatePlan<LogicalPlan>> {
+        if !matches!(update.from.as_slice(), [ast::TableRef::Table(_)]) {
+            let clause = match (update.order_by.is_empty(), &update.limit) {
+                (false, _) => Some("ORDER BY"),
+                (true, Some(_)) => Some("LIMIT"),
+                (true, None) => None,
+            };
+            if let Some(clause) = clause {
+                return Err(Error::WrongUsage { left: "UPDATE".into(), right: clause.into() });
+            }
+        }
+        if let Some(with) = &update.with {
+            self.add_ctes(with, None)?;
+        }
+        self.asked = match update.from.as_slice() {
+            [ast::TableRef::Table(_)] => &[Privileges::UPDATE],
+            _ => &[Privileges::SELECT, Privileges::UPDATE],
+        };
+        let mut source = self.bind_source(&update.from, update.where_.as_ref())?;
+        let mut targets: Vec<usize> = Vec::new();
+        let mut assignments = Vec::with_capacity(update.assignments.len());
+        let chain = Rc::clone(&source.chain);
+        let mut names = ExprScope::new(&chain, Clause::FieldList);
+        self.assigning = update.assignments.iter().any(|assignment| assignment.value.assigns());
+        for assignment in &update.assignments {
+            let column = chain.scope.find(&assignment.column, Clause::FieldList)?;
+            let column = column
+                .ok_or_else(|| Error::bad_field(assignment.column.to_string(), Clause::FieldList.name()))?;
+            let (scan, offset) = owner(&source.scans, column.id).ok_or_else(|| self.not_updatable(column))?;
+            let target = targets.iter().position(|known| *known == scan).unwrap_or_else(|| {
+                targets.push(scan);
+                targets.len() - 1
+            });
+            let info = &source.scans[scan];
+            if !matches!(assignment.value, ast::Expr::Default(None)) {
+                super::insert::refuse_value(&info.table, offset)?;
+            }
+            let value = match (&assignment.value, &info.table.columns[offset].default) {
+                (ast::Expr::Default(None), ColumnDefault::Expr(text)) => {
+                    let columns = info.schema.columns.iter();
+                    let public = columns
+                        .zip(&info.offsets)
+                        .filter(|(_, at)| info.table.columns.get(**at).is_some_and(|c| c.state.is_public()));
+                    let row: Vec<_> = public.map(|(column, _)| column.clone()).collect();
+                    InsertValue::Expr(self.bind_default(text, row)?)
+                }
+                (value, _) => self.bind_value(value, &mut names)?,
+            };
+            assignments.push(Assignment { target, column: offset, value });
+        }
+        check_updated_twice(&source.scans, &targets, &assignments)?;
+        let checks = self.view_checks(&source.scans, &targets)?;
+        self.note_changed(TableAction::Update, &source.scans, &targets);
+        for apply in std::mem::take(&mut names.applies) {
+            source.plan = self.apply(source.plan, apply)?;
+        }
+        self.sort_and_limit(&mut source, &update.order_by, update.limit.as_ref())?;
+        let mut used: Vec<ColumnId> = Vec::new();
+        for assignment in &assignments {
+            if let InsertValue::Expr(expr) = &assignment.value {
+                used.extend(expr.columns());
+            }
+        }
+        used.extend(checks.iter().flat_map(|check| check.check.columns()));
+        let (reader, targets) = self.reader(source, &targets, &used);
+        Ok(UpdatePlan { reader, targets, assignments, checks, ignore: update.ignore })
+    }
+
+    /// FROM and WHERE of a statement that changes rows.
+    pub(crate) fn bind_source(
+        &mut self,
+        from: &[ast::TableRef],
+        condition: Option<&ast::Expr>,
+    ) -> Result<Source> {
+        self.purpose = Purpose::Change;
+        let bound = self.bind_from(from, None);
+        self.purpose = Purpose::Read;
+        let From { mut plan, scope } = bound?;
+        let mut scans = Vec::new();
+        for_each_scan(&mut plan, &self.changes.keys, &mut |scan, _| {
+            scan.lock = Some(LockClause { exclusive: true, wait: LockWait::Default });
+            scan.current = true;
+            scans.push(scan.clone());
+        });
+        let chain = Rc::new(ScopeChain::new(scope, None));
+        if let Some(condition) = condition {
+            plan = self.bind_where(plan, condition, &chain)?;
+        }
+        Ok(Source { plan, chain, scans })
+    }
+
+    pub(crate) fn sort_and_limit(
+        &mut self,
+        source: &mut Source,
+        order_by: &[ast::OrderItem],
+        limit: Option<&ast::Limit>,
+    ) -> Result<()> {
+        let mut plan = std::mem::replace(&mut source.plan, LogicalPlan::dual());
+        let mut names = ExprScope::new(&source.chain, Clause::OrderBy);
+        let mut keys = Vec::with_capacity(order_by.len());
+        for item in order_by {
+            keys.push(SortKey { expr: self.bind_expr(&item.expr, &mut names)?, desc: item.desc });
+        }
+        for apply in std::mem::take(&mut names.applies) {
+            plan = self.apply(plan, apply)?;
+        }
+        if !keys.is_empty() {
+            plan = LogicalPlan::Sort { input: Box::new(plan), keys };
+        }
+        source.plan = limited(plan, self.bind_limit(limit)?);
+        Ok(())
+    }
+
+    /// Puts the targets' whole rows first, then the other columns the assignments use.
+    pub(crate) fn reader(
+        &mut self,
+        source: Source,
+        targets: &[usize],
+        used: &[ColumnId],
+    ) -> (LogicalPlan, Vec<DmlTarget>) {
+        let mut columns: Vec<OutputColumn> = Vec::new();
+        let mut bound = Vec::with_capacity(targets.len());
+        for &target in targets {
+            let scan = &source.scans[target];
+            let first_column = columns.len();
+            columns.extend(scan.schema.columns.iter().cloned());
+            let (db, table, definer) = (scan.db.clone(), Arc::clone(&scan.table), scan.definer.clone());
+            let partitions = scan.partitions.as_ref().and_then(|read| read.named.clone());
+            bound.push(DmlTarget { db, table, first_column, partitions, definer });
+        }
+        let all = source.plan.schema();
+        for &id in used {
+            if let Some(place) = all.position(id).filter(|_| !columns.iter().any(|column| column.id == id)) {
+                columns.push(all.columns[place].clone());
+            }
+        }
+        let exprs = columns.iter().map(column_expr).collect();
+        let reader =
+            LogicalPlan::Project { input: Box::new(source.plan), exprs, schema: Schema::new(columns) };
+        (reader, bound)
+    }
+}
+
+/// A table that is updated under two names keeps its primary key and its partition: neither would know where the other has put the row.
+fn check_updated_twice(scans: &[Scan], targets: &[usize], assignments: &[Assignment]) -> Result<()> {
+    let moves = |target: usize| {
+        let table = &scans[targets[target]].table;
+        let key = table.primary().into_iter().flat_map(|primary| &primary.columns);
+        let partitions = scans[targets[target]].partitions.iter().flat_map(|read| read.router.offsets());
+        let key: Vec<usize> = key.map(|part| part.offset).chain(partitions).collect();
+        assignments.iter().any(|assigned| assigned.target == target && key.contains(&assigned.column))
+    };
+    for second in 0..targets.len() {
+        for first in 0..second {
+            let (a, b) = (&scans[targets[first]], &scans[targets[second]]);
+            if a.table.id == b.table.id && (moves(first) || moves(second)) {
+                return Err(Error::MultiUpdateKeyConflict {
+                    first: a.alias.clone(),
+                    second: b.alias.clone(),
+                });
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The scan that computes a column, and the column's offset in its table.
+pub(crate) fn owner(scans: &[Scan], id: ColumnId) -> Option<(usize, usize)> {
+    scans.iter().enumerate().find_map(|(i, scan)| Some((i, scan.offsets[scan.schema.position(id)?])))
+}

@@ -1,0 +1,99 @@
+//! WITH CHECK OPTION: the conditions of views, judged by the rows that are written through them.
+
+use rutile_expr::Expr;
+
+use crate::binder::query::subquery::PendingApply;
+use crate::binder::{Binder, Purpose};
+use crate::plan::dml::{RowCheck, RowSubquery, ViewCheck};
+use crate::plan::exprs::{bind_outer, free_columns};
+use crate::plan::logical::{LogicalPlan, Scan};
+use crate::plan::schema::ColumnId;
+use rutile_error::{Error, Result};
+
+/// A condition that the rows of a view meet, with the subqueries in it that depend on the row.
+#[derive(Debug, Clone)]
+pub(crate) struct Condition {
+    expr: Expr,
+    applies: Vec<PendingApply>,
+}
+
+impl Binder<'_> {
+    /// Conditions of the view being bound that its rows meet.
+    pub(crate) fn note_conditions(&mut self, conditions: &[Expr], applies: &[PendingApply]) {
+        if self.purpose != Purpose::Change || self.views.is_empty() {
+            return;
+        }
+        for expr in conditions {
+            let read = expr.columns();
+            let applies = applies.iter().filter(|apply| read.contains(&apply.output.id)).cloned().collect();
+            self.changes.conditions.push(Condition { expr: expr.clone(), applies });
+        }
+    }
+
+    /// What is asked of the changed rows of these scans. Through one view rows of one table can be changed.
+    pub(crate) fn view_checks(
+        &mut self,
+        scans: &[Scan],
+        targets: &[usize],
+    ) -> Result<Vec<ViewCheck<LogicalPlan>>> {
+        let mut checks = Vec::new();
+        let views = std::mem::take(&mut self.changes.views);
+        for view in &views {
+            let is_behind = |target: &usize| view.is_made_of(&scans[*target]);
+            let own: Vec<usize> = (0..targets.len()).filter(|place| is_behind(&targets[*place])).collect();
+            if own.len() > 1 {
+                return Err(Error::JoinViewChangesSeveral { view: view.name.clone() });
+            }
+            if own.is_empty() {
+                continue;
+            }
+            for condition in &view.checks {
+                let check = self.row_check(condition, scans)?;
+                checks.push(ViewCheck { view: view.name.clone(), check, targets: own.clone() });
+            }
+        }
+        self.changes.views = views;
+        Ok(checks)
+    }
+
+    /// A condition over the row that is inserted. The other tables of a join view have none for it.
+    pub(crate) fn check_of_new_row(
+        &mut self,
+        condition: &Condition,
+        scan: &Scan,
+        scans: &[Scan],
+    ) -> Result<RowCheck<LogicalPlan>> {
+        let check = self.row_check(condition, scans)?;
+        if !check.columns().iter().all(|id| scan.schema.contains(*id)) {
+            return Ok(RowCheck { condition: Expr::null(), subqueries: Vec::new() });
+        }
+        let offset = |id| scan.schema.position(id).map_or(id, |place| scan.offsets[place]);
+        check.planned(&offset, &mut Ok)
+    }
+
+    /// A condition over the columns of these scans; what its subqueries take from the row comes as parameters.
+    fn row_check(&mut self, condition: &Condition, scans: &[Scan]) -> Result<RowCheck<LogicalPlan>> {
+        let mut expr = condition.expr.clone();
+        let mut subqueries = Vec::with_capacity(condition.applies.len());
+        for PendingApply { plan, kind, output } in &condition.applies {
+            let mut plan = plan.clone();
+            let slot = self.new_slot();
+            let outside: Vec<ColumnId> = free_columns(&plan).iter().flat_map(Expr::columns).collect();
+            let bindings: Vec<_> = outside.into_iter().map(|id| (id, self.new_slot())).collect();
+            bind_outer(&mut plan, &bindings);
+            expr = expr.transform(&mut |part| match part {
+                Expr::Column { index, field_type, .. } if index == output.id => {
+                    Expr::Param { index: slot, field_type }
+                }
+                other => other,
+            });
+            subqueries.push(RowSubquery { plan, kind: *kind, slot, bindings });
+        }
+        let check = RowCheck { condition: expr, subqueries };
+        let is_known = |id: &ColumnId| scans.iter().any(|scan| scan.schema.contains(*id));
+        match check.columns().iter().all(is_known) {
+            true => Ok(check),
+            false => Err(Error::not_supported("such a subquery in a view WITH CHECK OPTION")),
+        }
+    }
+}

@@ -1,0 +1,503 @@
+//! Expressions: names become columns, functions get their types, and implicit casts appear.
+
+mod operand;
+
+use rutile_expr::types::{Collation, Datum, FieldType, MysqlType};
+use rutile_expr::{Expr, SqlMode, registry};
+
+use super::{Binder, ExprScope};
+use rutile_error::{Error, Result};
+use rutile_parser::ast;
+use rutile_parser::ast::{BinaryOp, Truth, UnaryOp};
+
+impl Binder<'_> {
+    /// Binds an expression that must be one value.
+    pub(super) fn bind_expr(&mut self, expr: &ast::Expr, names: &mut ExprScope<'_>) -> Result<Expr> {
+        use ast::Expr as E;
+        match expr {
+            E::Literal(literal) => self.bind_literal(literal),
+            E::Column(name) => self.bind_column(name, names),
+            E::Param(index) => Ok(self.bind_param(*index)),
+            E::UserVar(name) => self.bind_user_var(name),
+            E::SystemVar { scope, name } => self.bind_system_var(*scope, name),
+            E::Assign { var, value } => {
+                self.cacheable = false;
+                let value = self.bind_expr(value, names)?;
+                self.assigned.insert(var.to_lowercase(), value.field_type().clone().with_not_null(false));
+                let var = Expr::string(var, Collation::DEFAULT);
+                self.call("setvar", vec![var, value])
+            }
+            E::Unary { op, expr } => self.bind_unary(*op, expr, names),
+            E::Binary { op, left, right } => self.bind_binary(*op, left, right, names),
+            E::IsNull { expr, negated } => {
+                let value = self.bind_expr(expr, names)?;
+                let test = self.call("is_null", vec![value])?;
+                self.negate_if(*negated, test)
+            }
+            E::IsTruth { expr, truth, negated } => {
+                let value = self.bind_expr(expr, names)?;
+                let name = match truth {
+                    Truth::True => "is_true",
+                    Truth::False => "is_false",
+                    Truth::Unknown => "is_null",
+                };
+                let test = self.call(name, vec![value])?;
+                self.negate_if(*negated, test)
+            }
+            E::Between { expr, low, high, negated } => self.bind_between(expr, low, high, *negated, names),
+            E::InList { expr, list, negated } => self.bind_in_list(expr, list, *negated, names),
+            E::InSubquery { expr, query, negated } => {
+                let op = if *negated { "<>" } else { "=" };
+                self.bind_quantified(expr, op, *negated, query, names)
+            }
+            E::Quantified { left, op, all, query } => {
+                self.bind_quantified(left, op_name(*op), *all, query, names)
+            }
+            E::Exists(query) => self.bind_exists(query, names),
+            E::Subquery(query) => self.bind_scalar_subquery(query, names),
+            E::Like { expr, pattern, escape, negated } => {
+                let mut args = vec![self.bind_expr(expr, names)?, self.bind_expr(pattern, names)?];
+                let eval = &self.ctx.statement.eval;
+                match escape {
+                    Some(escape) => args.push(self.bind_expr(escape, names)?),
+                    None if eval.sql_mode.contains(SqlMode::NO_BACKSLASH_ESCAPES) => {
+                        args.push(Expr::string("", eval.connection_collation));
+                    }
+                    None => {}
+                }
+                let test = self.call("like", args)?;
+                self.negate_if(*negated, test)
+            }
+            E::Regexp { expr, pattern, negated } => {
+                let args = vec![self.bind_expr(expr, names)?, self.bind_expr(pattern, names)?];
+                let test = self.call("regexp", args)?;
+                self.negate_if(*negated, test)
+            }
+            E::MemberOf { expr, array } => {
+                let args = vec![self.bind_expr(expr, names)?, self.bind_expr(array, names)?];
+                self.call("member_of", args)
+            }
+            E::Row(_) => Err(Error::OperandColumns { columns: 1 }),
+            E::Case { operand, whens, else_ } => {
+                self.bind_case(operand.as_deref(), whens, else_.as_deref(), names)
+            }
+            other => self.bind_function_like(other, names),
+        }
+    }
+
+    /// The forms that are functions with a syntax of their own.
+    fn bind_function_like(&mut self, expr: &ast::Expr, names: &mut ExprScope<'_>) -> Result<Expr> {
+        use ast::Expr as E;
+        match expr {
+            E::Cast { expr, ty, array } => {
+                if *array {
+                    return Err(Error::not_supported(
+                        "Use of CAST( .. AS .. ARRAY) outside of functional index in CREATE(non-SELECT)/ALTER TABLE or in general expressions",
+                    ));
+                }
+                let value = self.bind_expr(expr, names)?;
+                let ty = self.cast_type(ty)?;
+                Ok(registry::explicit_cast(value, ty))
+            }
+            E::JsonValue(value) => self.bind_json_value(value, names),
+            E::ConvertUsing { expr, charset } => {
+                let value = self.bind_expr(expr, names)?;
+                Ok(convert_using(value, rutile_expr::types::Charset::from_name(charset)?))
+            }
+            E::Collate { expr, collation } => {
+                let value = self.bind_expr(expr, names)?;
+                let collation = Collation::from_name(collation)?;
+                Ok(registry::collate(value, collation)?)
+            }
+            E::Function(function) => {
+                let bound = self.bind_function(function, names)?;
+                if let Some(meanings) = &mut self.meanings {
+                    meanings.note_digits(function, bound.field_type().decimals);
+                }
+                Ok(bound)
+            }
+            E::Extract { unit, expr } => {
+                let value = self.bind_expr(expr, names)?;
+                self.call("extract", vec![unit_expr(*unit), value])
+            }
+            E::Trim { side, what, from } => {
+                let value = self.bind_expr(from, names)?;
+                let what = match what {
+                    Some(what) => self.bind_expr(what, names)?,
+                    None => Expr::string(" ", self.ctx.statement.eval.connection_collation),
+                };
+                let side = match side {
+                    ast::TrimSide::Both => "BOTH",
+                    ast::TrimSide::Leading => "LEADING",
+                    ast::TrimSide::Trailing => "TRAILING",
+                };
+                self.call("trim", vec![value, what, Expr::string(side, Collation::Utf8mb4Bin)])
+            }
+            E::Char { args, charset } => {
+                let args = args.iter().map(|arg| self.bind_expr(arg, names)).collect::<Result<_>>()?;
+                let bytes = self.call("char", args)?;
+                match charset {
+                    None => Ok(bytes),
+                    Some(charset) => {
+                        let charset = rutile_expr::types::Charset::from_name(charset)?;
+                        Ok(convert_using(bytes, charset))
+                    }
+                }
+            }
+            E::Unit(unit) => Ok(unit_expr(*unit)),
+            E::Default(Some(name)) => self.bind_default_of(name, names),
+            E::Default(None) => Err(Error::not_supported("DEFAULT here")),
+            E::Values(name) => self.bind_values_of(name, names),
+            E::Match { .. } => Err(Error::not_supported("MATCH ... AGAINST")),
+            other => Err(Error::internal(format!("no meaning for {other:?}"))),
+        }
+    }
+
+    /// A condition that is no subquery: any value is true unless it is 0 or NULL.
+    pub(super) fn bind_truth(&mut self, expr: &ast::Expr, names: &mut ExprScope<'_>) -> Result<Expr> {
+        let bound = self.bind_expr(expr, names)?;
+        // `day IS NULL` finds zero dates where the column cannot be NULL: a rule made for ODBC.
+        if let (ast::Expr::IsNull { negated: false, .. }, [column @ Expr::Column { field_type, .. }]) =
+            (expr, bound.args())
+            && field_type.not_null
+            && matches!(field_type.tp, MysqlType::Date | MysqlType::DateTime)
+        {
+            let zero = Expr::literal(Datum::Time(rutile_expr::Time(0)), field_type.clone());
+            let is_zero = self.call("=", vec![column.clone(), zero])?;
+            return self.call("or", vec![bound, is_zero]);
+        }
+        Ok(bound)
+    }
+
+    /// One value or the parts of a row constructor.
+    pub(super) fn bind_row(&mut self, expr: &ast::Expr, names: &mut ExprScope<'_>) -> Result<Vec<Expr>> {
+        match expr {
+            // Rows in rows compare as if they were one.
+            ast::Expr::Row(parts) => {
+                let mut values = Vec::with_capacity(parts.len());
+                for part in parts {
+                    match part {
+                        ast::Expr::Row(_) => values.extend(self.bind_row(part, names)?),
+                        part => values.push(self.bind_expr(part, names)?),
+                    }
+                }
+                Ok(values)
+            }
+            ast::Expr::Subquery(query) => self.bind_row_subquery(query, names),
+            one => Ok(vec![self.bind_expr(one, names)?]),
+        }
+    }
+
+    /// A function by name, with MySQL's type inference.
+    pub(super) fn call(&self, name: &str, args: Vec<Expr>) -> Result<Expr> {
+        Ok(registry::resolve(&self.ctx.statement.eval, name, args)?)
+    }
+
+    fn negate_if(&self, negated: bool, test: Expr) -> Result<Expr> {
+        if negated { self.call("not", vec![test]) } else { Ok(test) }
+    }
+
+    fn bind_unary(&mut self, op: UnaryOp, expr: &ast::Expr, names: &mut ExprScope<'_>) -> Result<Expr> {
+        // A minus before digits belongs to the number: -9223372036854775808 is a BIGINT.
+        if let (UnaryOp::Neg, ast::Expr::Literal(ast::Literal::Int(value))) = (op, expr)
+            && *value <= 1 << 63
+        {
+            return Ok(Expr::int((*value as i64).wrapping_neg()));
+        }
+        let value = self.bind_expr(expr, names)?;
+        match op {
+            UnaryOp::Plus => Ok(value),
+            UnaryOp::Not => self.call("not", vec![value]),
+            UnaryOp::Neg => self.call("neg", vec![value]),
+            UnaryOp::BitNot => self.call("~", vec![value]),
+        }
+    }
+
+    fn bind_binary(
+        &mut self,
+        op: BinaryOp,
+        left: &ast::Expr,
+        right: &ast::Expr,
+        names: &mut ExprScope<'_>,
+    ) -> Result<Expr> {
+        if op.is_comparison() && (matches!(left, ast::Expr::Row(_)) || matches!(right, ast::Expr::Row(_))) {
+            let (left, right) = (self.bind_row(left, names)?, self.bind_row(right, names)?);
+            return self.compare_rows(op, left, right);
+        }
+        match (op, left, right) {
+            (BinaryOp::Add | BinaryOp::Sub, value, ast::Expr::Interval { value: amount, unit }) => {
+                let name = if op == BinaryOp::Add { "date_add" } else { "date_sub" };
+                let args =
+                    vec![self.bind_expr(value, names)?, self.bind_expr(amount, names)?, unit_expr(*unit)];
+                return self.call(name, args);
+            }
+            (BinaryOp::Add, ast::Expr::Interval { value: amount, unit }, value) => {
+                let args =
+                    vec![self.bind_expr(value, names)?, self.bind_expr(amount, names)?, unit_expr(*unit)];
+                return self.call("date_add", args);
+            }
+            _ => {}
+        }
+        let mut args = vec![self.bind_expr(left, names)?, self.bind_expr(right, names)?];
+        if op == BinaryOp::SoundsLike {
+            args = args.into_iter().map(|arg| self.call("soundex", vec![arg])).collect::<Result<_>>()?;
+        }
+        let result = self.call(op_name(op), args)?;
+        if op == BinaryOp::JsonUnquote { self.call("json_unquote", vec![result]) } else { Ok(result) }
+    }
+
+    /// `(a, b) = (c, d)` and its kin, by columns.
+    fn compare_rows(&self, op: BinaryOp, left: Vec<Expr>, right: Vec<Expr>) -> Result<Expr> {
+        if left.len() != right.len() {
+            return Err(Error::OperandColumns { columns: left.len() });
+        }
+        let mut pairs = left.into_iter().zip(right).rev();
+        let (l, r) = pairs.next().ok_or(Error::OperandColumns { columns: 1 })?;
+        match op {
+            BinaryOp::Eq | BinaryOp::NullSafeEq | BinaryOp::Ne => {
+                let each = if op == BinaryOp::NullSafeEq { "<=>" } else { "=" };
+                let mut all = self.call(each, vec![l, r])?;
+                for (l, r) in pairs {
+                    let one = self.call(each, vec![l, r])?;
+                    all = self.call("and", vec![one, all])?;
+                }
+                self.negate_if(op == BinaryOp::Ne, all)
+            }
+            _ => {
+                // The last columns decide with the operator itself, those before with its strict form or equality.
+                let name = op_name(op);
+                let mut result = self.call(name, vec![l, r])?;
+                let strict = name.trim_end_matches('=');
+                for (l, r) in pairs {
+                    let decided = self.call(strict, vec![l.clone(), r.clone()])?;
+                    let equal = self.call("=", vec![l, r])?;
+                    let rest = self.call("and", vec![equal, result])?;
+                    result = self.call("or", vec![decided, rest])?;
+                }
+                Ok(result)
+            }
+        }
+    }
+
+    fn bind_between(
+        &mut self,
+        expr: &ast::Expr,
+        low: &ast::Expr,
+        high: &ast::Expr,
+        negated: bool,
+        names: &mut ExprScope<'_>,
+    ) -> Result<Expr> {
+        let value = self.bind_expr(expr, names)?;
+        let (low, high) = (self.bind_expr(low, names)?, self.bind_expr(high, names)?);
+        let test = self.call("between", vec![value, low, high])?;
+        self.negate_if(negated, test)
+    }
+
+    fn bind_in_list(
+        &mut self,
+        expr: &ast::Expr,
+        list: &[ast::Expr],
+        negated: bool,
+        names: &mut ExprScope<'_>,
+    ) -> Result<Expr> {
+        if matches!(expr, ast::Expr::Row(_)) || matches!(list, [ast::Expr::Row(_), ..]) {
+            let left = self.bind_row(expr, names)?;
+            let mut any: Option<Expr> = None;
+            for item in list {
+                let right = self.bind_row(item, names)?;
+                let one = self.compare_rows(BinaryOp::Eq, left.clone(), right)?;
+                any = Some(match any {
+                    None => one,
+                    Some(before) => self.call("or", vec![before, one])?,
+                });
+            }
+            let any = any.ok_or_else(|| Error::internal("IN without values"))?;
+            return self.negate_if(negated, any);
+        }
+        let mut args = vec![self.bind_expr(expr, names)?];
+        for item in list {
+            args.push(self.bind_expr(item, names)?);
+        }
+        let test = self.call("in", args)?;
+        self.negate_if(negated, test)
+    }
+
+    fn bind_case(
+        &mut self,
+        operand: Option<&ast::Expr>,
+        whens: &[(ast::Expr, ast::Expr)],
+        else_: Option<&ast::Expr>,
+        names: &mut ExprScope<'_>,
+    ) -> Result<Expr> {
+        let operand = operand.map(|operand| self.bind_expr(operand, names)).transpose()?;
+        let mut bound = Vec::with_capacity(whens.len());
+        for (when, then) in whens {
+            let mut condition = self.bind_expr(when, names)?;
+            if let Some(operand) = &operand {
+                let sides = vec![self.beside(operand, &condition), self.beside(&condition, operand)];
+                condition = self.call("=", sides)?;
+            }
+            bound.push((condition, self.bind_expr(then, names)?));
+        }
+        let else_ = else_.map(|value| self.bind_expr(value, names)).transpose()?;
+        self.case(bound, else_)
+    }
+
+    /// What `CASE value WHEN other` compares: a JSON document counts as its text there, or as a number beside one.
+    fn beside(&self, value: &Expr, other: &Expr) -> Expr {
+        match value.field_type().tp == MysqlType::Json {
+            false => value.clone(),
+            true if other.field_type().is_numeric() => registry::to_double(value.clone()),
+            true => registry::to_string(&self.ctx.statement.eval, value.clone(), None),
+        }
+    }
+
+    /// `CASE WHEN … THEN … ELSE … END`
+    pub(super) fn case(&self, whens: Vec<(Expr, Expr)>, else_: Option<Expr>) -> Result<Expr> {
+        let mut args = Vec::with_capacity(whens.len() * 2 + 1);
+        for (when, then) in whens {
+            args.push(when);
+            args.push(then);
+        }
+        args.extend(else_);
+        self.call("case", args)
+    }
+
+    fn bind_function(&mut self, function: &ast::Function, names: &mut ExprScope<'_>) -> Result<Expr> {
+        let name = function.name.to_ascii_lowercase();
+        if let Some(over) = &function.over {
+            return self.bind_window_function(function, over, names);
+        }
+        if let Some(schema) = &function.schema {
+            let name = format!("{schema}.{}", function.name);
+            return Err(Error::DoesNotExist { kind: "FUNCTION", name });
+        }
+        if super::query::aggregate::is_aggregate(&name) {
+            return self.bind_aggregate(function, names);
+        }
+        if name == "grouping" {
+            return self.bind_grouping(function, names);
+        }
+        let mut args = Vec::with_capacity(function.args.len());
+        for arg in &function.args {
+            match arg {
+                ast::Expr::Interval { value, unit } => {
+                    args.push(self.bind_expr(value, names)?);
+                    args.push(unit_expr(*unit));
+                }
+                arg => args.push(self.bind_expr(arg, names)?),
+            }
+        }
+        match name.as_str() {
+            "any_value" if args.len() == 1 => {
+                let value = args.swap_remove(0);
+                if let Some(aggregates) = &mut names.aggregates {
+                    aggregates.any_value.extend(value.columns());
+                }
+                return Ok(value);
+            }
+            "name_const" if args.len() == 2 => {
+                let [name, value] = &function.args[..] else { return Err(Error::internal("two arguments")) };
+                if matches!(name, ast::Expr::Literal(ast::Literal::Null)) {
+                    let message =
+                        "The 'NAME_CONST' syntax is reserved for purposes internal to the MySQL server";
+                    return Err(Error::Mysql { code: 1382, state: "42000", message: message.to_owned() });
+                }
+                if !is_named_constant(value) || !matches!(name, ast::Expr::Literal(_)) {
+                    return Err(Error::WrongArguments { to: "NAME_CONST".to_owned() });
+                }
+                return Ok(args.swap_remove(1));
+            }
+            "adddate" | "subdate" if args.len() == 2 => args.push(unit_expr(ast::IntervalUnit::Day)),
+            _ => {}
+        }
+        match self.call(&name, args) {
+            Err(Error::Mysql { code: 1305, .. }) => {
+                let db = self.ctx.statement.database.as_deref().unwrap_or_default();
+                Err(Error::DoesNotExist { kind: "FUNCTION", name: format!("{db}.{}", function.name) })
+            }
+            Err(Error::Mysql { code: 1582, .. }) => {
+                Err(Error::WrongParameterCount { function: function.name.clone() })
+            }
+            other => other,
+        }
+    }
+
+    fn bind_default_of(&mut self, name: &ast::ColumnName, names: &mut ExprScope<'_>) -> Result<Expr> {
+        self.note_column(name, names);
+        let column = names.chain.resolve(name, names.clause)?;
+        if let Some(info) = self.own_columns.get(column.id) {
+            return self.default_constant(info);
+        }
+        let name = ast::ObjectName { schema: Some(column.db.clone()), name: column.org_table.clone() };
+        let (_, table) = self.resolve_table(&name, &[])?;
+        match table.column(&column.org_name) {
+            Some((_, info)) => self.default_constant(info),
+            None => Err(Error::NoDefaultForField { column: column.name.clone() }),
+        }
+    }
+
+    /// `VALUES(c)`: the row that was to be inserted.
+    fn bind_values_of(&mut self, name: &ast::ColumnName, names: &mut ExprScope<'_>) -> Result<Expr> {
+        let column = names.chain.resolve(name, names.clause)?;
+        Ok(match names.values_row {
+            Some(first) if column.id < first => {
+                Expr::column(first + column.id, &column.name, column.ty.clone())
+            }
+            _ => Expr::null(),
+        })
+    }
+}
+
+/// The parts of a conjunction.
+pub(super) fn conjuncts(expr: &ast::Expr) -> Vec<&ast::Expr> {
+    let mut parts = Vec::new();
+    let mut open = vec![expr];
+    while let Some(expr) = open.pop() {
+        match expr {
+            ast::Expr::Binary { op: BinaryOp::And, left, right } => open.extend([&**right, &**left]),
+            part => parts.push(part),
+        }
+    }
+    parts
+}
+
+/// Bytes as errors show them: the first six, those beyond ASCII as digits.
+fn shown_bytes(value: &[u8]) -> String {
+    value.iter().take(6).map(|byte| format!("{byte:02X}")).collect()
+}
+
+/// What NAME_CONST gives a name: a literal, with a sign or a collation.
+fn is_named_constant(value: &ast::Expr) -> bool {
+    match value {
+        ast::Expr::Literal(literal) => {
+            !matches!(literal, ast::Literal::Bool(_) | ast::Literal::Temporal { .. })
+        }
+        ast::Expr::Unary { op: UnaryOp::Neg, expr } | ast::Expr::Collate { expr, .. } => {
+            matches!(&**expr, ast::Expr::Literal(_))
+        }
+        _ => false,
+    }
+}
+
+/// `CONVERT(expr USING charset)`
+fn convert_using(value: Expr, charset: rutile_expr::types::Charset) -> Expr {
+    let ty =
+        FieldType::varchar(rutile_expr::types::field_type::LENGTH_UNSPECIFIED, charset.default_collation());
+    registry::explicit_cast(value, ty)
+}
+
+pub(super) fn unit_expr(unit: ast::IntervalUnit) -> Expr {
+    Expr::string(unit.name(), Collation::Utf8mb4Bin)
+}
+
+/// The registry's name of an operator.
+fn op_name(op: BinaryOp) -> &'static str {
+    match op {
+        BinaryOp::IntDiv => "div",
+        BinaryOp::Concat => "concat",
+        BinaryOp::SoundsLike => "=",
+        BinaryOp::JsonExtract | BinaryOp::JsonUnquote => "json_extract",
+        _ => op.symbol(),
+    }
+}

@@ -1,0 +1,189 @@
+//! The leaves of expressions: literals, parameters, variables and columns.
+
+use rutile_expr::Expr;
+use rutile_expr::convert;
+use rutile_expr::types::{Collation, Datum, FieldType};
+
+use super::shown_bytes;
+use crate::binder::query::select::Item;
+use crate::binder::scope::{Clause, same};
+use crate::binder::{Binder, ExprScope, column_expr};
+use crate::context::VariableScope;
+use crate::plan::schema::ColumnId;
+use rutile_error::{Error, Result};
+use rutile_parser::ast;
+
+impl Binder<'_> {
+    pub(super) fn bind_literal(&self, literal: &ast::Literal) -> Result<Expr> {
+        use ast::Literal as L;
+        Ok(match literal {
+            L::Null => Expr::null(),
+            L::Bool(value) => Expr::bool(*value),
+            L::Int(value) => match i64::try_from(*value) {
+                Ok(value) => Expr::int(value),
+                Err(_) => Expr::number(&value.to_string())?,
+            },
+            L::Decimal(text) | L::Float(text) => Expr::number(text)?,
+            L::Str { value, charset: None } => {
+                let collation = self.literals.unwrap_or(self.ctx.statement.eval.connection_collation);
+                match String::from_utf8(value.clone()) {
+                    Ok(text) => Expr::string(&convert::convert_charset(text, collation), collation),
+                    Err(error) => Expr::binary(error.into_bytes()),
+                }
+            }
+            L::Str { value, charset: Some(charset) } => {
+                // The bytes as the client sent them.
+                let client = self.ctx.statement.eval.client_charset;
+                match std::str::from_utf8(value) {
+                    Ok(text) => self.introduced(&client.encode(text), charset)?,
+                    Err(_) => self.introduced(value, charset)?,
+                }
+            }
+            L::Hex { value, charset } | L::Bit { value, charset } => match charset {
+                None => Expr::bytes(value.clone()),
+                Some(charset) => self.introduced(value, charset)?,
+            },
+            L::Temporal { kind, value } => {
+                let kind = match kind {
+                    ast::TemporalKind::Date => "date_literal",
+                    ast::TemporalKind::Time => "time_literal",
+                    ast::TemporalKind::Timestamp => "timestamp_literal",
+                };
+                let text = Expr::string(value, Collation::DEFAULT);
+                self.call(kind, vec![text])?.fold(&self.ctx.statement.eval, false)
+            }
+        })
+    }
+
+    /// `_charset'…'`: the bytes are text of that character set.
+    fn introduced(&self, value: &[u8], charset: &str) -> Result<Expr> {
+        let charset = rutile_expr::types::Charset::from_name(charset)?;
+        let collation = charset.default_collation();
+        if collation == Collation::Binary {
+            return Ok(Expr::binary(value.to_vec()));
+        }
+        let text = charset.decode(value).ok_or_else(|| Error::InvalidCharacterString {
+            charset: charset.name().to_owned(),
+            text: shown_bytes(value),
+        })?;
+        Ok(Expr::string(&text, collation))
+    }
+
+    pub(super) fn bind_param(&self, index: usize) -> Expr {
+        let collation = self.ctx.statement.eval.connection_collation;
+        let field_type = match self.ctx.param_types.get(index) {
+            Some(field_type) => field_type.clone(),
+            None => FieldType::varchar(rutile_expr::types::field_type::LENGTH_UNSPECIFIED, collation),
+        };
+        Expr::Param { index, field_type }
+    }
+
+    pub(super) fn bind_user_var(&mut self, name: &str) -> Result<Expr> {
+        if let Some(field) = self.fields.get(&name.to_lowercase()) {
+            return Ok(column_expr(field));
+        }
+        self.cacheable = false;
+        let mut args = vec![Expr::string(name, Collation::DEFAULT)];
+        if !self.assigning {
+            return self.call("getvar", args);
+        }
+        if let Some(ty) = self.assigned.get(&name.to_lowercase()) {
+            args.push(Expr::literal(Datum::Null, ty.clone()));
+        }
+        self.call("getvar_now", args)
+    }
+
+    pub(super) fn bind_system_var(&mut self, scope: Option<ast::VarScope>, name: &str) -> Result<Expr> {
+        self.cacheable = false;
+        let scope = scope.map(|scope| match scope {
+            ast::VarScope::Session => VariableScope::Session,
+            ast::VarScope::Global | ast::VarScope::Persist | ast::VarScope::PersistOnly => {
+                VariableScope::Global
+            }
+        });
+        let (value, ty): (Datum, FieldType) = self.ctx.statement.environment.variable(scope, name)?;
+        let is_text = ty.is_string();
+        let value = Expr::literal(value, ty);
+        // A text of the server's gives way to columns, but not to literals.
+        if is_text { self.call("system_value", vec![value]) } else { Ok(value) }
+    }
+
+    pub(super) fn bind_column(&mut self, name: &ast::ColumnName, names: &mut ExprScope<'_>) -> Result<Expr> {
+        self.note_column(name, names);
+        match self.bind_own_column(name, names) {
+            Err(error @ Error::BadField { .. }) if name.table.is_none() => {
+                let item = names.chain.outer_item(&name.name)?.ok_or(error)?;
+                // What passes through a derived table is a column like others.
+                let computed = |id: &ColumnId| self.windowed.contains(id) && !names.chain.has_column(*id);
+                match item.columns().iter().any(computed) {
+                    true => Err(Error::MisplacedWindowAlias { name: name.name.clone() }),
+                    false => Ok(item),
+                }
+            }
+            bound => bound,
+        }
+    }
+
+    fn bind_own_column(&mut self, name: &ast::ColumnName, names: &mut ExprScope<'_>) -> Result<Expr> {
+        if names.clause == Clause::Having && !names.in_aggregate {
+            return bind_having_column(name, names);
+        }
+        match names.chain.resolve(name, names.clause) {
+            Ok(column) => Ok(column_expr(column)),
+            Err(error @ Error::BadField { .. }) => {
+                // HAVING may aggregate what the select list computes of the grouping columns.
+                let may_be_item = !names.in_aggregate || names.clause == Clause::Having;
+                let alias = match name.table.is_none() && may_be_item {
+                    true => titled(names.items, name, names.clause)?,
+                    false => None,
+                };
+                let is_call = |id: &usize| {
+                    let calls = names.aggregates.iter().flat_map(|aggregates| &aggregates.calls);
+                    calls.into_iter().any(|call| call.output.id == *id)
+                };
+                if names.in_aggregate && alias.is_some_and(|item| item.expr.columns().iter().any(is_call)) {
+                    return Err(Error::InvalidGroupFunction);
+                }
+                alias.map(|item| item.expr.clone()).ok_or(error)
+            }
+            Err(error) => Err(error),
+        }
+    }
+}
+
+/// HAVING sees grouping columns, then the select list, then columns that the select list names; others are unknown.
+fn bind_having_column(name: &ast::ColumnName, names: &mut ExprScope<'_>) -> Result<Expr> {
+    let local = names.chain.scope.find(name, Clause::Having)?;
+    let group_ids =
+        names.aggregates.as_ref().map(|aggregates| aggregates.group_ids.as_slice()).unwrap_or_default();
+    if let Some(column) = local.filter(|column| group_ids.contains(&column.id)) {
+        return Ok(column_expr(column));
+    }
+    if name.table.is_none()
+        && let Some(item) = titled(names.items, name, Clause::Having)?
+    {
+        let computes = |id: &ColumnId| names.aggregates.as_ref().is_some_and(|a| a.windows.computes(*id));
+        if item.expr.columns().iter().any(computes) {
+            return Err(Error::MisplacedWindowAlias { name: name.name.clone() });
+        }
+        return Ok(item.expr.clone());
+    }
+    match local {
+        Some(column) => {
+            let listed =
+                names.items.iter().any(|item| item.column.as_ref().is_some_and(|c| c.id == column.id));
+            if listed {
+                Ok(column_expr(column))
+            } else {
+                Err(Error::bad_field(name.to_string(), Clause::Having.name()))
+            }
+        }
+        None => names.chain.resolve(name, Clause::Having).map(column_expr),
+    }
+}
+
+/// The item of a select list with a title, which may be the text of an expression.
+fn titled<'i>(items: &'i [Item], name: &ast::ColumnName, clause: Clause) -> Result<Option<&'i Item>> {
+    let by_alias = crate::binder::query::select::find_item(items, name, clause)?;
+    Ok(by_alias.or_else(|| items.iter().find(|item| same(&item.title, &name.name))))
+}

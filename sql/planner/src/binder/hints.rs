@@ -1,0 +1,163 @@
+//! Optimizer hints of a SELECT: about its joins (`STRAIGHT_JOIN`, `JOIN_FIXED_ORDER()`, `JOIN_ORDER(t, …)`, `JOIN_PREFIX(t, …)`,
+//! `LEADING(t, …)`, `HASH_JOIN(t, …)`, `MERGE_JOIN(t, …)`, `INL_JOIN(t, …)`, `INL_HASH_JOIN(t, …)`) and its indexes (`INDEX(t i, …)`, `NO_INDEX(t i, …)` and their
+//! like). The others have nothing to choose here. Names that are none of the block's tables and indexes are warnings.
+
+use rutile_expr::context::{Level, Warnings};
+
+use crate::plan::logical::{IndexHint, IndexHintKind, Join, JoinKind, JoinMethod, LogicalPlan};
+use crate::plan::schema::Schema;
+use rutile_parser::ast;
+use rutile_parser::ast::Hint;
+
+/// `MAX_EXECUTION_TIME(n)` of a statement's own SELECT, in milliseconds.
+pub fn execution_time_ms(query: &ast::Query) -> Option<u64> {
+    let mut body = &query.body;
+    while let ast::SetExpr::SetOp { left, .. } = body {
+        body = left;
+    }
+    let ast::SetExpr::Select(select) = body else { return None };
+    select.hints.iter().find(|hint| hint.name == "MAX_EXECUTION_TIME")?.number
+}
+
+/// Puts what the hints say on the plan of a FROM clause.
+pub(super) fn apply(mut plan: LogicalPlan, select: &ast::Select, warnings: &Warnings) -> LogicalPlan {
+    if select.straight_join {
+        straighten(&mut plan);
+    }
+    for hint in &select.hints {
+        let tables = known_tables(&plan, hint, warnings);
+        match hint.name.as_str() {
+            "JOIN_FIXED_ORDER" | "STRAIGHT_JOIN" => straighten(&mut plan),
+            "JOIN_ORDER" | "JOIN_PREFIX" | "LEADING" => plan = lead(plan, &tables),
+            "HASH_JOIN" | "BNL" => set_method(&mut plan, &tables, JoinMethod::Hash),
+            "MERGE_JOIN" => set_method(&mut plan, &tables, JoinMethod::Merge),
+            "INL_JOIN" | "TIDB_INLJ" | "INL_HASH_JOIN" => set_method(&mut plan, &tables, JoinMethod::Index),
+            "INDEX" | "JOIN_INDEX" => choose_indexes(&mut plan, hint, IndexHintKind::Force, warnings),
+            "NO_INDEX" | "NO_JOIN_INDEX" => choose_indexes(&mut plan, hint, IndexHintKind::Ignore, warnings),
+            _ => {}
+        }
+    }
+    plan
+}
+
+/// The hint's tables, as far as the block has them.
+fn known_tables(plan: &LogicalPlan, hint: &Hint, warnings: &Warnings) -> Vec<String> {
+    let takes_tables = !matches!(hint.name.as_str(), "QB_NAME" | "RESOURCE_GROUP");
+    let mut known = Vec::new();
+    for table in hint.tables.iter().filter(|_| takes_tables) {
+        if let Some(block) = table.block.as_ref().or(hint.block.as_ref()) {
+            let message = format!("Query block name `{block}` is not found for {} hint", hint.name);
+            warnings.push(Level::Warning, 3127, message);
+        } else if has_table(plan, &table.name) {
+            known.push(table.name.clone());
+        } else {
+            let place = match hint.name.as_str() {
+                // Of one table there is no order.
+                "JOIN_ORDER" | "JOIN_PREFIX" | "JOIN_SUFFIX" | "LEADING" => match plan {
+                    LogicalPlan::Join(_) => String::new(),
+                    _ => continue,
+                },
+                _ => format!("@`select#{}`", hint.select),
+            };
+            let message = format!("Unresolved name `{}`{place} for {} hint", table.name, hint.name);
+            warnings.push(Level::Warning, 3128, message);
+        }
+    }
+    known
+}
+
+fn has_table(plan: &LogicalPlan, name: &str) -> bool {
+    match plan {
+        LogicalPlan::Join(join) => has_table(&join.left, name) || has_table(&join.right, name),
+        other => is_named(other, name),
+    }
+}
+
+/// Without names all indexes are meant.
+fn choose_indexes(plan: &mut LogicalPlan, hint: &Hint, kind: IndexHintKind, warnings: &Warnings) {
+    match plan {
+        LogicalPlan::Scan(scan)
+            if hint.tables.iter().any(|table| table.name.eq_ignore_ascii_case(&scan.alias)) =>
+        {
+            let indexes = || scan.table.indexes.iter().map(|index| index.name.clone());
+            let is_known = |name: &String| indexes().any(|known| known.eq_ignore_ascii_case(name));
+            let (known, unknown): (Vec<_>, Vec<_>) = hint.indexes.iter().cloned().partition(is_known);
+            for index in unknown {
+                let place = format!("`{}`@`select#{}` `{index}`", scan.alias, hint.select);
+                let message = format!("Unresolved name {place} for {} hint", hint.name);
+                warnings.push(Level::Warning, 3128, message);
+            }
+            let indexes: Vec<_> = if hint.indexes.is_empty() { indexes().collect() } else { known };
+            if !indexes.is_empty() {
+                scan.hints.push(IndexHint { kind, indexes });
+            }
+        }
+        LogicalPlan::Join(join) => {
+            choose_indexes(&mut join.left, hint, kind, warnings);
+            choose_indexes(&mut join.right, hint, kind, warnings);
+        }
+        _ => {}
+    }
+}
+
+fn straighten(plan: &mut LogicalPlan) {
+    if let LogicalPlan::Join(join) = plan {
+        join.straight = true;
+        straighten(&mut join.left);
+        straighten(&mut join.right);
+    }
+}
+
+fn set_method(plan: &mut LogicalPlan, tables: &[String], method: JoinMethod) {
+    match plan {
+        LogicalPlan::Scan(scan) if tables.iter().any(|name| name.eq_ignore_ascii_case(&scan.alias)) => {
+            scan.join_method = Some(method);
+        }
+        LogicalPlan::Join(join) => {
+            set_method(&mut join.left, tables, method);
+            set_method(&mut join.right, tables, method);
+        }
+        _ => {}
+    }
+}
+
+/// The named tables first, in that order, then the others as written. Outer joins keep their place.
+fn lead(plan: LogicalPlan, tables: &[String]) -> LogicalPlan {
+    let known = |plan: &LogicalPlan| tables.iter().position(|name| is_named(plan, name));
+    let (mut nodes, mut conditions) = (Vec::new(), Vec::new());
+    flatten(plan, &mut nodes, &mut conditions);
+    nodes.sort_by_key(|node| known(node).unwrap_or(usize::MAX));
+    let mut nodes = nodes.into_iter();
+    let Some(mut joined) = nodes.next() else { return LogicalPlan::dual() };
+    for right in nodes {
+        let columns = joined.schema().columns.iter().chain(&right.schema().columns).cloned().collect();
+        joined = LogicalPlan::Join(Join {
+            kind: JoinKind::Inner,
+            left: Box::new(joined),
+            right: Box::new(right),
+            filter: Vec::new(),
+            schema: Schema::new(columns),
+            straight: true,
+        });
+    }
+    super::filtered(joined, conditions)
+}
+
+fn is_named(plan: &LogicalPlan, name: &str) -> bool {
+    let columns = &plan.schema().columns;
+    match plan {
+        LogicalPlan::Scan(scan) => scan.alias.eq_ignore_ascii_case(name),
+        _ => columns.iter().any(|column| column.table.eq_ignore_ascii_case(name)),
+    }
+}
+
+fn flatten(plan: LogicalPlan, nodes: &mut Vec<LogicalPlan>, conditions: &mut Vec<rutile_expr::Expr>) {
+    match plan {
+        LogicalPlan::Join(join) if join.kind == JoinKind::Inner => {
+            flatten(*join.left, nodes, conditions);
+            flatten(*join.right, nodes, conditions);
+            conditions.extend(join.filter);
+        }
+        other => nodes.push(other),
+    }
+}

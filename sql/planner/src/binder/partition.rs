@@ -1,0 +1,60 @@
+//! The partitioning functions of tables, bound over their rows.
+
+use std::sync::Arc;
+
+use super::{BindContext, bind_over_columns};
+use rutile_catalog::model::TableInfo;
+use rutile_catalog::model::partition::router::{Division, PartitionKey, Router};
+use rutile_catalog::model::partition::{PartitionBy, PartitionFunction, PartitionValues, Partitioning};
+use rutile_error::{Error, Result};
+
+/// Where the rows of a table belong; `None` if it has no partitions. Made once for each version of a table.
+pub fn bind_router(table: &TableInfo, ctx: BindContext<'_>) -> Result<Option<Arc<Router>>> {
+    let Some(partitioning) = &table.partitioning else { return Ok(None) };
+    if let Some(router) = partitioning.router.get() {
+        return Ok(Some(Arc::clone(router)));
+    }
+    let router = router(table, partitioning, ctx)?;
+    Ok(Some(Arc::clone(partitioning.router.get_or_init(|| Arc::new(router)))))
+}
+
+fn router(table: &TableInfo, partitioning: &Partitioning, ctx: BindContext<'_>) -> Result<Router> {
+    let eval = rutile_expr::EvalContext::default();
+    let values: Vec<&PartitionValues> = partitioning.partitions.iter().map(|part| &part.values).collect();
+    let division = |function: &PartitionFunction, values: &[&PartitionValues], count| {
+        Division::new(function.method, partition_key(table, function, ctx)?, values, count, &eval)
+    };
+    let top = division(&partitioning.function, &values, values.len())?;
+    let each = partitioning.parts_each();
+    let sub = partitioning.sub.as_ref().map(|function| division(function, &[], each)).transpose()?;
+    Ok(Router::new(table, top, sub, each))
+}
+
+/// What a function looks at.
+pub fn partition_key(
+    table: &TableInfo,
+    function: &PartitionFunction,
+    ctx: BindContext<'_>,
+) -> Result<PartitionKey> {
+    let names = match &function.by {
+        PartitionBy::Expr(text) => {
+            return Ok(PartitionKey::Expr(bind_over_columns(text, &table.columns, ctx)?));
+        }
+        PartitionBy::Columns(names) => names,
+    };
+    let offsets: Vec<usize> = match names.as_slice() {
+        [] => {
+            let whole = |index: &&Arc<rutile_catalog::model::IndexInfo>| {
+                index.unique && index.columns.iter().all(|part| table.columns[part.offset].ty.not_null)
+            };
+            let key = table.primary().or_else(|| table.indexes.iter().find(whole));
+            key.iter().flat_map(|key| &key.columns).map(|part| part.offset).collect()
+        }
+        names => names.iter().filter_map(|name| table.column_offset(name)).collect(),
+    };
+    if offsets.is_empty() || offsets.len() < names.len() {
+        return Err(Error::PartitionFieldMissing);
+    }
+    let column = |offset: usize| (offset, table.columns[offset].ty.clone());
+    Ok(PartitionKey::Columns(offsets.into_iter().map(column).collect()))
+}

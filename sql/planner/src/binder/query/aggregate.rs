@@ -1,0 +1,278 @@
+//! Aggregate calls of a query block, and which columns its groups determine.
+
+use std::collections::HashSet;
+use std::rc::Rc;
+
+use rutile_expr::Expr;
+
+use super::rollup::Groupings;
+use super::window::Windows;
+use crate::binder::scope::Scope;
+use crate::binder::{Binder, ExprScope};
+use crate::plan::exprs::same_expr;
+use crate::plan::logical::{AggregateCall, CteRows, JoinKind, LogicalPlan, SortKey};
+use crate::plan::schema::ColumnId;
+use rutile_error::{Error, Result};
+use rutile_parser::ast;
+
+/// What binding the clauses of a block has collected.
+#[derive(Debug, Default)]
+pub(crate) struct Aggregates {
+    pub calls: Vec<AggregateCall>,
+    pub windows: Windows,
+    /// Columns below ANY_VALUE: not checked.
+    pub any_value: HashSet<ColumnId>,
+    /// Values of subqueries inside aggregate arguments: computed before grouping.
+    pub applied_inside: Vec<ColumnId>,
+    pub groupings: Vec<Groupings>,
+    pub group_ids: Vec<ColumnId>,
+    pub is_grouped: bool,
+    /// The columns as FROM names them.
+    pub scope: Rc<Scope>,
+    pub has_group_by: bool,
+}
+
+/// A unique key of a table in the statement, by column ids.
+#[derive(Debug)]
+pub(crate) struct TableKeys {
+    pub keys: Vec<Vec<ColumnId>>,
+    pub all: Vec<ColumnId>,
+}
+
+/// Whether a function name is an aggregate's.
+pub(crate) fn is_aggregate(name: &str) -> bool {
+    const NAMES: [&str; 19] = [
+        "avg",
+        "bit_and",
+        "bit_or",
+        "bit_xor",
+        "count",
+        "group_concat",
+        "json_arrayagg",
+        "json_objectagg",
+        "max",
+        "min",
+        "std",
+        "stddev",
+        "stddev_pop",
+        "stddev_samp",
+        "sum",
+        "var_pop",
+        "var_samp",
+        "variance",
+        "approx_count_distinct",
+    ];
+    NAMES.iter().any(|known| name.eq_ignore_ascii_case(known))
+}
+
+impl Binder<'_> {
+    /// Binds an aggregate call; the expression is its output column.
+    pub(crate) fn bind_aggregate(
+        &mut self,
+        function: &ast::Function,
+        names: &mut ExprScope<'_>,
+    ) -> Result<Expr> {
+        if names.in_aggregate || !(names.aggregates.is_some() || names.chain.is_within_groups()) {
+            return Err(Error::InvalidGroupFunction);
+        }
+        let applies_before = names.applies.len();
+        names.in_aggregate = true;
+        let bound = self.bind_call(function, names);
+        names.in_aggregate = false;
+        let call = bound?;
+        let inside: Vec<ColumnId> =
+            names.applies[applies_before..].iter().map(|apply| apply.output.id).collect();
+        let keys = call.order_by.iter().map(|key| &key.expr);
+        let columns: Vec<ColumnId> = call.args.iter().chain(keys).flat_map(Expr::columns).collect();
+        if inside.is_empty()
+            && let Some(outer) = names.chain.home_of(&columns, names.aggregates.is_some())
+            && let Some(calls) = &mut *outer.aggregates.borrow_mut()
+        {
+            let expr = crate::binder::column_expr(&call.output);
+            calls.push(call);
+            return Ok(expr);
+        }
+        let Some(aggregates) = &mut names.aggregates else { return Err(Error::InvalidGroupFunction) };
+        aggregates.applied_inside.extend(inside);
+        if let Some(same) = aggregates.calls.iter().find(|other| is_same_call(other, &call)) {
+            return Ok(crate::binder::column_expr(&same.output));
+        }
+        let expr = crate::binder::column_expr(&call.output);
+        aggregates.calls.push(call);
+        Ok(expr)
+    }
+
+    fn bind_call(&mut self, function: &ast::Function, names: &mut ExprScope<'_>) -> Result<AggregateCall> {
+        let name = canonical_name(&function.name.to_ascii_lowercase()).to_owned();
+        let mut args = Vec::with_capacity(function.args.len());
+        for arg in &function.args {
+            args.push(self.bind_expr(arg, names)?);
+        }
+        let mut order_by = Vec::with_capacity(function.order_by.len());
+        for item in &function.order_by {
+            let expr = match super::ordinal(&item.expr) {
+                Some(number) => {
+                    super::at_ordinal(&args, number, crate::binder::scope::Clause::OrderBy)?.clone()
+                }
+                None => self.bind_expr(&item.expr, names)?,
+            };
+            order_by.push(SortKey { expr, desc: item.desc });
+        }
+        let separator = function.separator.as_ref().map(|bytes| String::from_utf8_lossy(bytes).into_owned());
+        // MIN, MAX and the like see each value once anyway.
+        let distinct = function.distinct && !matches!(name.as_str(), "min" | "max" | "bit_and" | "bit_or");
+        let ty = self.aggregate_type(rutile_expr::agg::AggregateCall {
+            name: name.clone(),
+            args: args.clone(),
+            distinct,
+            order_by: order_by.iter().map(|key| (key.expr.clone(), key.desc)).collect(),
+            separator: separator.clone(),
+        })?;
+        let output = self.output("", ty);
+        Ok(AggregateCall { name, args, distinct, order_by, separator, output })
+    }
+
+    /// `column = f(sources)` for equalities that every row of the plan satisfies, and computed columns of derived tables.
+    fn collect_equalities(&self, plan: &LogicalPlan, found: &mut Vec<(ColumnId, Vec<ColumnId>)>) {
+        match plan {
+            LogicalPlan::Filter { input, predicates } => {
+                predicates.iter().for_each(|predicate| equality(predicate, found));
+                self.collect_equalities(input, found);
+            }
+            LogicalPlan::Join(join) => {
+                let (certain, optional) = match join.kind {
+                    JoinKind::Right => (&join.right, Some(&join.left)),
+                    JoinKind::Left => (&join.left, Some(&join.right)),
+                    _ => (&join.left, None),
+                };
+                self.collect_equalities(certain, found);
+                match optional {
+                    Some(optional) => self.collect_optional(certain, optional, &join.filter, found),
+                    None if matches!(join.kind, JoinKind::Inner | JoinKind::Semi) => {
+                        join.filter.iter().for_each(|predicate| equality(predicate, found));
+                        if join.kind == JoinKind::Inner {
+                            self.collect_equalities(&join.right, found);
+                        }
+                    }
+                    None => {}
+                }
+            }
+            LogicalPlan::Project { input, exprs, schema } => {
+                for (expr, column) in exprs.iter().zip(&schema.columns) {
+                    if expr.volatility() < rutile_expr::Volatility::Volatile {
+                        found.push((column.id, expr.columns()));
+                    }
+                }
+                self.collect_equalities(input, found);
+            }
+            LogicalPlan::Aggregate(aggregate) => {
+                let group: Vec<ColumnId> = aggregate.schema.ids().take(aggregate.group.len()).collect();
+                found.extend(aggregate.schema.ids().skip(group.len()).map(|id| (id, group.clone())));
+                self.collect_equalities(&aggregate.input, found);
+            }
+            LogicalPlan::Distinct { input }
+            | LogicalPlan::Sort { input, .. }
+            | LogicalPlan::Limit { input, .. }
+            | LogicalPlan::Lock { input, .. } => {
+                self.collect_equalities(input, found);
+            }
+            LogicalPlan::Apply(apply) => self.collect_equalities(&apply.outer, found),
+            // The first reading has the ids of the expression itself.
+            LogicalPlan::CteRead(read) => {
+                let CteRows::All(cte) = read.rows_of else { return };
+                let inside = &self.bound_ctes[cte].plan;
+                if read.schema.ids().eq(inside.schema().ids()) {
+                    self.collect_equalities(inside, found);
+                }
+            }
+            LogicalPlan::JsonTable(table) => self.collect_equalities(&table.input, found),
+            LogicalPlan::Window(window) => self.collect_equalities(&window.input, found),
+            LogicalPlan::Scan(_)
+            | LogicalPlan::Values { .. }
+            | LogicalPlan::Union { .. }
+            | LogicalPlan::Recursion(_) => {}
+        }
+    }
+
+    /// Of an outer join's optional side: what holds there holds for rows that agree in whether there is a partner, too.
+    fn collect_optional(
+        &self,
+        certain: &LogicalPlan,
+        optional: &LogicalPlan,
+        filter: &[Expr],
+        found: &mut Vec<(ColumnId, Vec<ColumnId>)>,
+    ) {
+        if filter.iter().any(|part| part.volatility() == rutile_expr::Volatility::Volatile) {
+            return;
+        }
+        let mut inside = Vec::new();
+        self.collect_equalities(optional, &mut inside);
+        filter.iter().for_each(|predicate| equality(predicate, &mut inside));
+        inside.retain(|(column, _)| optional.schema().contains(*column));
+        let decisive: Vec<ColumnId> = filter.iter().flat_map(Expr::columns).collect();
+        for (column, mut sources) in inside {
+            sources.extend(decisive.iter().filter(|id| certain.schema().contains(**id)));
+            found.push((column, sources));
+        }
+    }
+
+    /// The columns that are the same in all rows of a group: the grouping columns and what follows from them by keys and
+    /// equalities.
+    pub(crate) fn determined_columns(&self, plan: &LogicalPlan, group: &[Expr]) -> HashSet<ColumnId> {
+        let mut determined: HashSet<ColumnId> = group
+            .iter()
+            .filter_map(|expr| if let Expr::Column { index, .. } = expr { Some(*index) } else { None })
+            .collect();
+        let mut equalities = Vec::new();
+        self.collect_equalities(plan, &mut equalities);
+        loop {
+            let before = determined.len();
+            for (column, sources) in &equalities {
+                if sources.iter().all(|source| determined.contains(source)) {
+                    determined.insert(*column);
+                }
+            }
+            for table in &self.keys {
+                if table.keys.iter().any(|key| key.iter().all(|id| determined.contains(id))) {
+                    determined.extend(&table.all);
+                }
+            }
+            if determined.len() == before {
+                return determined;
+            }
+        }
+    }
+}
+
+fn canonical_name(name: &str) -> &str {
+    match name {
+        "std" | "stddev" => "stddev_pop",
+        "variance" => "var_pop",
+        other => other,
+    }
+}
+
+fn is_same_call(a: &AggregateCall, b: &AggregateCall) -> bool {
+    a.name == b.name
+        && a.distinct == b.distinct
+        && a.separator == b.separator
+        && a.args.len() == b.args.len()
+        && a.args.iter().zip(&b.args).all(|(x, y)| same_expr(x, y))
+        && a.order_by.len() == b.order_by.len()
+        && a.order_by.iter().zip(&b.order_by).all(|(x, y)| x.desc == y.desc && same_expr(&x.expr, &y.expr))
+}
+
+fn equality(predicate: &Expr, found: &mut Vec<(ColumnId, Vec<ColumnId>)>) {
+    if predicate.function_name() == Some("and") {
+        predicate.args().iter().for_each(|part| equality(part, found));
+    }
+    let (Some("="), [left, right]) = (predicate.function_name(), predicate.args()) else { return };
+    for (column, other) in [(left, right), (right, left)] {
+        if let Expr::Column { index, .. } = column
+            && !other.columns().contains(index)
+            && other.volatility() < rutile_expr::Volatility::Volatile
+        {
+            found.push((*index, other.columns()));
+        }
+    }
+}

@@ -1,0 +1,101 @@
+//! ORDER BY of a SELECT DISTINCT by what the select list does not show.
+
+use rutile_expr::{Expr, SqlMode};
+
+use crate::binder::{Binder, column_expr};
+use crate::plan::ApplyKind;
+use crate::plan::exprs::free_columns;
+use crate::plan::logical::{Aggregate, AggregateCall, LogicalPlan, SortKey};
+use crate::plan::schema::{OutputColumn, Schema};
+use rutile_error::{Error, Result};
+
+impl Binder<'_> {
+    /// Whether distinct rows can be ordered by a key that is none of their columns: it is made of them, and now says so. Otherwise it
+    /// belongs to any one of the equal rows, which ONLY_FULL_GROUP_BY refuses.
+    pub(crate) fn orders_distinct(
+        &self,
+        key: &mut SortKey,
+        number: usize,
+        plan: &LogicalPlan,
+        exprs: &[Expr],
+        outputs: &[OutputColumn],
+    ) -> Result<bool> {
+        let strict = self.ctx.statement.eval.sql_mode.contains(SqlMode::ONLY_FULL_GROUP_BY);
+        if strict && sees_aggregate(&key.expr, plan) {
+            return Err(Error::DistinctOrderByAggregate { number });
+        }
+        let mut made = key.expr.clone();
+        crate::plan::exprs::replace(&mut made, exprs, &outputs[..exprs.len()]);
+        let is_shown = |id: &usize| outputs[..exprs.len()].iter().any(|column| column.id == *id);
+        if made.columns().iter().all(is_shown) {
+            key.expr = made;
+            return Ok(true);
+        }
+        // A subquery's value is the same for equal rows if those have all that it reads of them.
+        let is_hidden = |id: &usize| !is_shown(id);
+        if strict && sources(made.columns(), plan).iter().any(is_hidden) {
+            let hidden = sources(key.expr.columns(), plan).into_iter().find(is_hidden);
+            return Err(Error::DistinctOrderBy { number, column: name_of(hidden, plan) });
+        }
+        Ok(false)
+    }
+}
+
+/// Distinct rows by their first columns, each with the other columns of any one row.
+pub(crate) fn first_of_each(
+    plan: LogicalPlan,
+    shown: &[OutputColumn],
+    others: &[OutputColumn],
+) -> LogicalPlan {
+    let mut columns: Vec<OutputColumn> = Vec::with_capacity(shown.len() + others.len());
+    for column in shown {
+        if columns.iter().all(|known| known.id != column.id) {
+            columns.push(column.clone());
+        }
+    }
+    let group = columns.iter().map(column_expr).collect();
+    let first =
+        |column: &OutputColumn| AggregateCall::new("first_row", vec![column_expr(column)], column.clone());
+    let calls = others.iter().map(first).collect();
+    columns.extend(others.iter().cloned());
+    LogicalPlan::Aggregate(Aggregate { input: Box::new(plan), group, calls, schema: Schema::new(columns) })
+}
+
+/// Whether an expression has the result of an aggregate function in it.
+fn sees_aggregate(expr: &Expr, plan: &LogicalPlan) -> bool {
+    match plan {
+        LogicalPlan::Filter { input, .. } => sees_aggregate(expr, input),
+        LogicalPlan::Aggregate(aggregate) => {
+            let mut calls = aggregate.calls.iter().filter(|call| call.name != "first_row");
+            calls.any(|call| expr.columns().contains(&call.output.id))
+        }
+        _ => false,
+    }
+}
+
+/// The columns that a value is made of: for the result of a subquery those that the subquery reads of its surroundings.
+fn sources(mut columns: Vec<usize>, plan: &LogicalPlan) -> Vec<usize> {
+    match plan {
+        LogicalPlan::Filter { input, .. } => sources(columns, input),
+        LogicalPlan::Apply(apply) if matches!(apply.kind, ApplyKind::Value(_)) => {
+            let result = apply.schema.columns.last().map(|column| column.id);
+            if let Some(place) = columns.iter().position(|id| Some(*id) == result) {
+                let outer = apply.outer.schema();
+                let read = free_columns(&apply.inner).iter().flat_map(Expr::columns).collect::<Vec<_>>();
+                columns.splice(place..=place, read.into_iter().filter(|id| outer.contains(*id)));
+            }
+            sources(columns, &apply.outer)
+        }
+        _ => columns,
+    }
+}
+
+fn name_of(column: Option<usize>, plan: &LogicalPlan) -> String {
+    let schema = plan.schema();
+    let column = column.and_then(|id| schema.position(id)).map(|place| &schema.columns[place]);
+    column.map_or_else(String::new, |c| match (c.db.as_str(), c.table.as_str()) {
+        ("", "") => c.name.clone(),
+        ("", table) => format!("{table}.{}", c.name),
+        (db, table) => format!("{db}.{table}.{}", c.name),
+    })
+}

@@ -1,0 +1,525 @@
+//! FROM: tables, derived tables, common table expressions and joins.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use rutile_expr::Expr;
+
+use crate::binder::meaning::written;
+use crate::binder::scope::{Clause, Scope, ScopeChain, same};
+use crate::binder::{Binder, ExprScope, Purpose};
+use crate::plan::ApplyKind;
+use crate::plan::exprs::free_columns;
+use crate::plan::logical::{
+    Apply, IndexHint, IndexHintKind, Join, JoinKind, LogicalPlan, ROW_KEY_OFFSET, Scan, row_key_type,
+};
+use crate::plan::physical::PartitionRead;
+use crate::plan::schema::{KeyFlags, OutputColumn, Schema};
+use rutile_catalog::model::{ColumnDefault, TableInfo, TableKind};
+use rutile_catalog::privilege::Privileges;
+use rutile_error::{Error, Result};
+use rutile_parser::ast;
+
+/// Tables that one FROM clause may join.
+const TABLES_MAX: usize = 61;
+
+/// A FROM clause bound: what computes its rows, and the names it puts in scope.
+pub(crate) struct From {
+    pub plan: LogicalPlan,
+    pub scope: Scope,
+}
+
+impl Binder<'_> {
+    /// Binds a FROM clause: a cross join of all it lists.
+    pub(crate) fn bind_from(
+        &mut self,
+        refs: &[ast::TableRef],
+        outer: Option<&Rc<ScopeChain>>,
+    ) -> Result<From> {
+        let from = self.bind_list(refs, outer, &Scope::default())?;
+        if from.scope.tables.len() > TABLES_MAX { Err(Error::TooManyTables) } else { Ok(from) }
+    }
+
+    /// `before` has the columns of what stands further left in the clause, as far as a LATERAL one of these needs them.
+    fn bind_list(
+        &mut self,
+        refs: &[ast::TableRef],
+        outer: Option<&Rc<ScopeChain>>,
+        before: &Scope,
+    ) -> Result<From> {
+        let mut joined: Option<From> = None;
+        for table_ref in refs {
+            joined = Some(match joined {
+                None => self.bind_table_ref(table_ref, outer, before)?,
+                Some(left) => {
+                    let right = self.bind_right(&left, table_ref, outer, before)?;
+                    join(left, right, JoinKind::Inner, Vec::new(), false)?
+                }
+            });
+        }
+        Ok(joined.unwrap_or_else(|| From { plan: LogicalPlan::dual(), scope: Scope::default() }))
+    }
+
+    fn bind_table_ref(
+        &mut self,
+        table_ref: &ast::TableRef,
+        outer: Option<&Rc<ScopeChain>>,
+        before: &Scope,
+    ) -> Result<From> {
+        match table_ref {
+            ast::TableRef::Table(factor) => self.bind_table(factor),
+            ast::TableRef::Derived { query, alias, columns, lateral } => {
+                let beside = || Rc::new(ScopeChain::new(before.clone(), outer.cloned()));
+                // Without LATERAL it sees the queries around its own one, not its neighbours.
+                let chain = if *lateral { Some(beside()) } else { outer.cloned() };
+                let plan = self.bind_query(query, chain.as_ref())?;
+                derived(plan, alias, columns)
+            }
+            ast::TableRef::JsonTable(table) => {
+                let beside = Rc::new(ScopeChain::new(before.clone(), outer.cloned()));
+                let plan = self.bind_json_table(table, &beside)?;
+                derived(plan, &table.alias, &[])
+            }
+            ast::TableRef::Join(join) => self.bind_join(join, outer, before),
+            ast::TableRef::List(refs) => self.bind_list(refs, outer, before),
+        }
+    }
+
+    /// What is joined with `left`.
+    fn bind_right(
+        &mut self,
+        left: &From,
+        right: &ast::TableRef,
+        outer: Option<&Rc<ScopeChain>>,
+        before: &Scope,
+    ) -> Result<From> {
+        if !has_lateral(right) {
+            return self.bind_table_ref(right, outer, &Scope::default());
+        }
+        self.bind_table_ref(right, outer, &before.clone().concat(left.scope.clone())?)
+    }
+
+    fn bind_table(&mut self, factor: &ast::TableFactor) -> Result<From> {
+        let alias = factor.alias.as_deref().unwrap_or(&factor.name.name);
+        if factor.name.schema.is_none()
+            && let Some(cte) = self.find_cte(&factor.name.name)
+        {
+            let plan = LogicalPlan::CteRead(self.read_cte(&cte)?);
+            return derived(plan, alias, &cte.columns);
+        }
+        const ANY_CHANGE: &[Privileges] =
+            &[Privileges::SELECT, Privileges::INSERT, Privileges::UPDATE, Privileges::DELETE];
+        let one_of = match self.purpose {
+            Purpose::Change if self.views.is_empty() => self.asked,
+            Purpose::Change => ANY_CHANGE,
+            Purpose::Read | Purpose::Lock => &[Privileges::SELECT],
+        };
+        let (db, table) = self.resolve_table(&factor.name, one_of)?;
+        if let Some(meanings) = &mut self.meanings {
+            let name = table.name.clone();
+            meanings.note_table(factor, ast::ObjectName { schema: Some(db.clone()), name });
+        }
+        if let Some(view) = &table.view {
+            if !factor.partitions.is_empty() {
+                return Err(Error::PartitionsOfPlainTable);
+            }
+            return self.bind_view(&db, &table, view, alias);
+        }
+        let mut scan = self.scan_table(&db, &table, alias);
+        let named = table.named_partitions(&factor.partitions)?;
+        scan.partitions = crate::binder::bind_router(&table, self.ctx)?.map(|router| PartitionRead {
+            router,
+            named,
+            conditions: Vec::new(),
+        });
+        if table.kind != TableKind::System && self.purpose != Purpose::Read {
+            self.add_row_key(&mut scan);
+        }
+        self.note_keys(&scan);
+        scan.hints = index_hints(factor, &table)?;
+        let mut scope = Scope::default();
+        let named = scan.schema.columns.iter().zip(&scan.offsets).filter_map(|(column, offset)| {
+            let info = table.columns.get(*offset).filter(|info| info.state.is_public() && !info.hidden)?;
+            Some((column.clone(), !info.invisible))
+        });
+        scope.add_table(&db, alias, named)?;
+        Ok(From { plan: LogicalPlan::Scan(scan), scope })
+    }
+
+    /// The database's name and the table behind a name; errors 1046, 1049 and 1146. Before it says whether there is such a table it
+    /// looks whether the account may use it for one of the things asked for (1142).
+    pub(crate) fn resolve_table(
+        &self,
+        name: &ast::ObjectName,
+        one_of: &[Privileges],
+    ) -> Result<(String, Arc<TableInfo>)> {
+        let db = match &name.schema {
+            Some(schema) => schema.as_str(),
+            None => self.ctx.statement.current_database()?,
+        };
+        let access = self.access();
+        let check = |wanted: &Privileges| access.check_table(*wanted, db, &name.name);
+        if let Some(first) = one_of.first()
+            && !one_of.iter().any(|wanted| check(wanted).is_ok())
+        {
+            check(first)?;
+        }
+        let infoschema = &self.ctx.statement.schema;
+        let entry = infoschema.database(db).ok_or_else(|| match name.schema {
+            Some(_) => Error::BadDb { db: db.to_owned() },
+            None => Error::NoSuchTable { db: db.to_owned(), table: name.name.clone() },
+        })?;
+        let table = infoschema
+            .table(db, &name.name)
+            .filter(|table| self.absent != Some(table.id))
+            .ok_or_else(|| Error::NoSuchTable { db: db.to_owned(), table: name.name.clone() })?;
+        Ok((entry.info.name.clone(), Arc::clone(table)))
+    }
+
+    /// A scan of all columns that can be read.
+    pub(crate) fn scan_table(&mut self, db: &str, table: &Arc<TableInfo>, alias: &str) -> Scan {
+        let offsets: Vec<usize> = table.read_columns().map(|(offset, _)| offset).collect();
+        let columns: Vec<OutputColumn> =
+            offsets.iter().map(|&offset| self.table_column(db, table, alias, offset)).collect();
+        Scan {
+            computed: self.computed_keys(table, &offsets, &columns),
+            db: db.to_owned(),
+            alias: alias.to_owned(),
+            table: Arc::clone(table),
+            offsets,
+            schema: Schema::new(columns),
+            filters: Vec::new(),
+            lock: None,
+            current: self.changes_rows,
+            partitions: None,
+            is_virtual: table.kind == TableKind::System,
+            hints: Vec::new(),
+            limit: None,
+            join_method: None,
+            stats: self.ctx.statement.statistics_of(table),
+            definer: self.definer.clone(),
+        }
+    }
+
+    /// The generated columns that indexes begin with or contain, over the columns of a scan.
+    fn computed_keys(
+        &mut self,
+        table: &TableInfo,
+        offsets: &[usize],
+        columns: &[OutputColumn],
+    ) -> Vec<(crate::binder::ColumnId, Expr)> {
+        let in_index = |offset: usize| {
+            let mut usable = table.indexes.iter().filter(|index| index.state.is_public() && !index.invisible);
+            usable.any(|index| index.columns.iter().any(|part| part.offset == offset))
+        };
+        let mut computed = Vec::new();
+        for (offset, column) in offsets.iter().zip(columns) {
+            if let Some(generated) = &table.columns[*offset].generated
+                && in_index(*offset)
+                // What cannot be bound any more is no use for a query, and no reason to refuse it.
+                && let Ok(expr) = self.bind_default(&generated.expr, columns.iter().cloned())
+            {
+                computed.push((column.id, expr));
+            }
+        }
+        computed
+    }
+
+    /// Adds the rows' keys to a scan; for UPDATE and DELETE it gives whole rows, columns that are not public included.
+    fn add_row_key(&mut self, scan: &mut Scan) {
+        let table = Arc::clone(&scan.table);
+        let mut columns = scan.schema.columns.clone();
+        if self.purpose == Purpose::Change {
+            for offset in (0..table.columns.len()).filter(|offset| !table.columns[*offset].state.is_public())
+            {
+                scan.offsets.insert(offset, offset);
+                columns.insert(offset, self.table_column(&scan.db, &table, &scan.alias, offset));
+            }
+        }
+        scan.offsets.push(ROW_KEY_OFFSET);
+        let key = self.new_id();
+        self.changes.keys.push(key);
+        columns.push(OutputColumn::computed(key, "", row_key_type()));
+        scan.schema = Schema::new(columns);
+    }
+
+    /// Remembers the unique keys of a scan, for functional dependencies.
+    fn note_keys(&mut self, scan: &Scan) {
+        let column = |offset: usize| {
+            let place = scan.offsets.iter().position(|o| *o == offset)?;
+            Some(scan.schema.columns[place].id)
+        };
+        let table = &scan.table;
+        let unique = table.indexes.iter().filter(|index| index.unique && index.state.is_public());
+        let whole = unique.filter(|index| {
+            let mut columns = index.columns.iter();
+            columns.all(|c| c.prefix.is_none() && table.columns[c.offset].ty.not_null)
+        });
+        let keys =
+            whole.filter_map(|index| index.columns.iter().map(|c| column(c.offset)).collect()).collect();
+        self.keys.push(super::aggregate::TableKeys { keys, all: scan.schema.ids().collect() });
+    }
+
+    fn table_column(&mut self, db: &str, table: &TableInfo, alias: &str, offset: usize) -> OutputColumn {
+        let column = &table.columns[offset];
+        OutputColumn {
+            id: self.new_id(),
+            name: column.label().to_owned(),
+            table: alias.to_owned(),
+            db: db.to_owned(),
+            org_table: table.name.clone(),
+            org_name: column.name.clone(),
+            ty: column.ty.clone(),
+            key: key_flags(table, offset),
+        }
+    }
+
+    fn bind_join(
+        &mut self,
+        node: &ast::Join,
+        outer: Option<&Rc<ScopeChain>>,
+        before: &Scope,
+    ) -> Result<From> {
+        let left = self.bind_table_ref(&node.left, outer, before)?;
+        let right = match node.kind {
+            // It cannot depend on rows that it decides about.
+            ast::JoinKind::Right => self.bind_table_ref(&node.right, outer, before)?,
+            _ => self.bind_right(&left, &node.right, outer, before)?,
+        };
+        let (kind, straight) = match node.kind {
+            ast::JoinKind::Inner => (JoinKind::Inner, false),
+            ast::JoinKind::Straight => (JoinKind::Inner, true),
+            ast::JoinKind::Left => (JoinKind::Left, false),
+            ast::JoinKind::Right => (JoinKind::Right, false),
+        };
+        match &node.constraint {
+            ast::JoinConstraint::None => join(left, right, kind, Vec::new(), straight),
+            ast::JoinConstraint::On(condition) => {
+                let scope = left.scope.clone().concat(right.scope.clone())?;
+                let chain = Rc::new(ScopeChain::new(scope, outer.cloned()));
+                let mut names = ExprScope::new(&chain, Clause::On);
+                let mut filter = Vec::new();
+                for part in crate::binder::expr::conjuncts(condition) {
+                    filter.push(self.bind_condition(part, &mut names)?);
+                }
+                let applies = std::mem::take(&mut names.applies);
+                self.note_conditions(&filter, &applies);
+                self.join_with_subqueries(left, right, kind, filter, straight, applies)
+            }
+            ast::JoinConstraint::Using(columns) => self.join_using(left, right, kind, columns, node),
+            ast::JoinConstraint::Natural => {
+                let mut columns = Vec::new();
+                for column in left.scope.columns.iter().filter(|c| c.visible && !c.merged_away) {
+                    let name = &column.column.name;
+                    let other = |c: &&crate::binder::scope::ScopeColumn| {
+                        c.visible && !c.merged_away && same(&c.column.name, name)
+                    };
+                    if right.scope.columns.iter().any(|c| other(&c)) {
+                        columns.push(name.clone());
+                    }
+                }
+                self.join_using(left, right, kind, &columns, node)
+            }
+        }
+    }
+
+    /// A join whose condition has subqueries that depend on the row: on a side that has all they need.
+    fn join_with_subqueries(
+        &mut self,
+        mut left: From,
+        mut right: From,
+        kind: JoinKind,
+        filter: Vec<Expr>,
+        straight: bool,
+        applies: Vec<super::subquery::PendingApply>,
+    ) -> Result<From> {
+        let mut above = Vec::new();
+        for apply in applies {
+            let needed: Vec<usize> =
+                crate::plan::exprs::free_columns(&apply.plan).iter().flat_map(Expr::columns).collect();
+            let of = |from: &From| needed.iter().filter(|id| from.plan.schema().contains(**id)).count();
+            match (of(&left), of(&right)) {
+                (_, 0) => left.plan = self.apply(left.plan, apply)?,
+                (0, _) => right.plan = self.apply(right.plan, apply)?,
+                _ if kind == JoinKind::Inner => above.push(apply),
+                // The optional side then depends on the other, as a LATERAL table does.
+                _ if kind == JoinKind::Right => left.plan = self.apply(left.plan, apply)?,
+                _ => right.plan = self.apply(right.plan, apply)?,
+            }
+        }
+        let computed: Vec<usize> = above.iter().map(|apply| apply.output.id).collect();
+        let (on, after): (Vec<_>, Vec<_>) =
+            filter.into_iter().partition(|part| part.columns().iter().all(|id| !computed.contains(id)));
+        let mut joined = join(left, right, kind, on, straight)?;
+        for apply in above {
+            joined.plan = self.apply(joined.plan, apply)?;
+        }
+        joined.plan = crate::binder::filtered(joined.plan, after);
+        Ok(joined)
+    }
+
+    /// Equal values of the named columns on both sides, which `*` shows once and first.
+    fn join_using(
+        &mut self,
+        left: From,
+        right: From,
+        kind: JoinKind,
+        names: &[String],
+        node: &ast::Join,
+    ) -> Result<From> {
+        let mut filter = Vec::new();
+        let mut merged = Vec::new();
+        let mut pairs = Vec::new();
+        // They come in the order of the table that is read first.
+        let first = if kind == JoinKind::Right { &right.scope } else { &left.scope };
+        let mut names = names.to_vec();
+        names.sort_by_key(|name| first.columns.iter().position(|column| same(&column.column.name, name)));
+        for name in &names {
+            let bare = ast::ColumnName::bare(name.clone());
+            let missing = || Error::bad_field(name.clone(), "from clause");
+            let find = |scope: &Scope| match scope.find(&bare, Clause::On) {
+                Err(Error::AmbiguousColumn { column, .. }) => {
+                    Err(Error::AmbiguousColumn { column, clause: "from clause".to_owned() })
+                }
+                other => other?.cloned().ok_or_else(missing),
+            };
+            let (l, r) = (find(&left.scope)?, find(&right.scope)?);
+            filter
+                .push(self.call("=", vec![crate::binder::column_expr(&l), crate::binder::column_expr(&r)])?);
+            merged.push((l.id, r.id));
+            pairs.push((written(&l), written(&r)));
+        }
+        if let Some(meanings) = &mut self.meanings {
+            meanings.note_pairs(node, pairs);
+        }
+        self.note_conditions(&filter, &[]);
+        let left_ids: Vec<_> = left.scope.columns.iter().map(|column| column.column.id).collect();
+        let From { plan, mut scope } = join(left, right, kind, filter, false)?;
+        let (mut first, mut rest) = (Vec::new(), Vec::new());
+        for &(l, r) in &merged {
+            let kept = if kind == JoinKind::Right { r } else { l };
+            first.extend(scope.columns.iter().filter(|c| c.column.id == kept).cloned());
+        }
+        for mut column in scope.columns {
+            let id = column.column.id;
+            if first.iter().any(|c| c.column.id == id) {
+                continue;
+            }
+            column.merged_away |= merged.iter().any(|&(l, r)| l == id || r == id);
+            rest.push(column);
+        }
+        if kind == JoinKind::Right {
+            // As the left join of the tables the other way round.
+            rest.sort_by_key(|column| left_ids.contains(&column.column.id));
+        }
+        first.append(&mut rest);
+        scope.columns = first;
+        Ok(From { plan, scope })
+    }
+}
+
+/// Whether a derived table among these may use columns of what stands left of it.
+fn has_lateral(table_ref: &ast::TableRef) -> bool {
+    match table_ref {
+        ast::TableRef::Table(_) => false,
+        ast::TableRef::Derived { lateral, .. } => *lateral,
+        ast::TableRef::JsonTable(_) => true,
+        ast::TableRef::Join(join) => has_lateral(&join.left) || has_lateral(&join.right),
+        ast::TableRef::List(refs) => refs.iter().any(has_lateral),
+    }
+}
+
+/// A query as a table: new names over the same columns.
+fn derived(plan: LogicalPlan, alias: &str, names: &[String]) -> Result<From> {
+    let schema = plan.schema();
+    if !names.is_empty() && names.len() != schema.len() {
+        return Err(Error::DifferentColumnCounts);
+    }
+    let mut columns: Vec<OutputColumn> = Vec::with_capacity(schema.len());
+    for (i, column) in schema.columns.iter().enumerate() {
+        let name = names.get(i).unwrap_or(&column.name).clone();
+        if columns.iter().any(|c| same(&c.name, &name)) {
+            return Err(Error::DupFieldName { column: name });
+        }
+        columns.push(OutputColumn { name, table: alias.to_owned(), db: String::new(), ..column.clone() });
+    }
+    let mut scope = Scope::default();
+    scope.add_table("", alias, columns.into_iter().map(|column| (column, true)))?;
+    Ok(From { plan, scope })
+}
+
+/// Joins two bound sides; the columns of an outer join's inner side become nullable.
+fn join(left: From, right: From, kind: JoinKind, filter: Vec<Expr>, straight: bool) -> Result<From> {
+    let mut columns = left.plan.schema().columns.clone();
+    let split = columns.len();
+    columns.extend(right.plan.schema().columns.iter().cloned());
+    let mut scope = left.scope;
+    let scope_split = scope.columns.len();
+    scope = scope.concat(right.scope)?;
+    let (schema_part, scope_part) = match kind {
+        JoinKind::Left => (split..columns.len(), scope_split..scope.columns.len()),
+        JoinKind::Right => (0..split, 0..scope_split),
+        _ => (0..0, 0..0),
+    };
+    columns[schema_part].iter_mut().for_each(|column| column.ty.not_null = false);
+    scope.columns[scope_part].iter_mut().for_each(|column| column.column.ty.not_null = false);
+    let schema = Schema::new(columns);
+    let (left, right) = (left.plan, right.plan);
+    let needs = |plan: &LogicalPlan, other: &LogicalPlan| {
+        free_columns(plan).iter().flat_map(Expr::columns).any(|id| other.schema().contains(id))
+    };
+    let depends = match kind {
+        JoinKind::Right => needs(&left, &right),
+        _ => needs(&right, &left),
+    };
+    if depends {
+        let (outer, inner) = if kind == JoinKind::Right { (right, left) } else { (left, right) };
+        let (outer, inner) = (Box::new(outer), Box::new(crate::binder::filtered(inner, filter)));
+        let kind = ApplyKind::Rows { optional: kind != JoinKind::Inner };
+        let plan = LogicalPlan::Apply(Apply { outer, inner, kind, bindings: Vec::new(), schema });
+        return Ok(From { plan, scope });
+    }
+    let (left, right) = (Box::new(left), Box::new(right));
+    Ok(From { plan: LogicalPlan::Join(Join { kind, left, right, filter, schema, straight }), scope })
+}
+
+fn index_hints(factor: &ast::TableFactor, table: &TableInfo) -> Result<Vec<IndexHint>> {
+    let mut hints = Vec::new();
+    for hint in &factor.index_hints {
+        for name in &hint.indexes {
+            if table.index(name).is_none_or(|index| index.invisible) {
+                return Err(Error::KeyDoesNotExist { key: name.clone(), table: table.name.clone() });
+            }
+        }
+        let kind = match hint.kind {
+            ast::IndexHintKind::Use => IndexHintKind::Use,
+            ast::IndexHintKind::Force => IndexHintKind::Force,
+            ast::IndexHintKind::Ignore => IndexHintKind::Ignore,
+        };
+        // A hint for ordering or grouping alone does not bind the choice of the access path.
+        if matches!(hint.scope, ast::IndexHintScope::All | ast::IndexHintScope::Join) {
+            hints.push(IndexHint { kind, indexes: hint.indexes.clone() });
+        }
+    }
+    Ok(hints)
+}
+
+/// The protocol's key flags: MySQL calls a column unique or multiple only where it leads the index.
+fn key_flags(table: &TableInfo, offset: usize) -> KeyFlags {
+    let column = &table.columns[offset];
+    let mut flags = KeyFlags {
+        auto_increment: column.auto_increment,
+        no_default: column.ty.not_null && column.default == ColumnDefault::None && !column.auto_increment,
+        on_update_now: column.on_update_now,
+        ..KeyFlags::default()
+    };
+    for index in table.indexes.iter().filter(|index| index.state.is_public()) {
+        if index.primary {
+            flags.primary |= index.columns.iter().any(|c| c.offset == offset);
+        } else if index.columns.first().is_some_and(|c| c.offset == offset) {
+            flags.unique |= index.unique && index.columns.len() == 1;
+            flags.multiple |= !index.unique || index.columns.len() > 1;
+        }
+    }
+    flags
+}

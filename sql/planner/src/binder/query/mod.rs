@@ -1,0 +1,483 @@
+//! Query expressions: WITH, set operations, VALUES, and the ORDER BY and LIMIT around them.
+
+pub(crate) mod aggregate;
+pub(crate) mod distinct;
+pub(crate) mod from;
+pub(crate) mod locking;
+pub(crate) mod recursion;
+pub(crate) mod rollup;
+pub(crate) mod select;
+pub(crate) mod subquery;
+pub(crate) mod window;
+
+use std::cell::{Cell, RefCell};
+use std::collections::HashMap;
+use std::rc::Rc;
+
+use rutile_expr::Expr;
+use rutile_expr::types::Datum;
+
+use self::aggregate::TableKeys;
+use self::recursion::Itself;
+use super::scope::{Clause, Scope, ScopeChain, same};
+use super::{Binder, ExprScope, Purpose, QUERY_DEPTH_MAX, column_expr};
+use crate::plan::exprs::free_columns;
+use crate::plan::logical::{CteRead, CteRows, Join, JoinKind, LimitClause, LogicalCte, LogicalPlan, SortKey};
+use crate::plan::schema::{ColumnId, OutputColumn, Schema, SchemaRef};
+use rutile_error::{Error, Result};
+use rutile_parser::ast;
+
+/// A common table expression in scope.
+pub(super) struct CteScope {
+    pub name: String,
+    pub columns: Vec<String>,
+    pub(super) query: Rc<ast::Query>,
+    /// The queries around the one that defines it.
+    outer: Option<Rc<ScopeChain>>,
+    /// How many expressions precede it and are visible in it.
+    pub(super) visible: usize,
+    /// Its number among the bound ones, once it has been read.
+    bound: Cell<Option<usize>>,
+    /// What its name means within it; `None` without RECURSIVE.
+    pub(super) itself: Option<RefCell<Itself>>,
+}
+
+impl Binder<'_> {
+    /// Binds a query with everything around it.
+    pub(super) fn bind_query(
+        &mut self,
+        query: &ast::Query,
+        outer: Option<&Rc<ScopeChain>>,
+    ) -> Result<LogicalPlan> {
+        if self.depth >= QUERY_DEPTH_MAX {
+            return Err(Error::TooDeep);
+        }
+        self.ctx.statement.check_cancelled()?;
+        // The session takes the rows of an outermost INTO.
+        if query.into.is_some() && (self.depth > 0 || outer.is_some()) {
+            return Err(Error::MisplacedInto);
+        }
+        self.within(query, outer, &|binder| binder.bind_body(query, outer))
+    }
+
+    /// Binds what stands within a query, whose own common table expressions are in scope there.
+    pub(super) fn within(
+        &mut self,
+        query: &ast::Query,
+        outer: Option<&Rc<ScopeChain>>,
+        body: &dyn Fn(&mut Self) -> Result<LogicalPlan>,
+    ) -> Result<LogicalPlan> {
+        let ctes_before = self.ctes.len();
+        if let Some(with) = &query.with {
+            self.add_ctes(with, outer)?;
+        }
+        self.depth += 1;
+        let plan = body(self);
+        self.depth -= 1;
+        self.ctes.truncate(ctes_before);
+        plan
+    }
+
+    pub(super) fn add_ctes(&mut self, with: &ast::With, outer: Option<&Rc<ScopeChain>>) -> Result<()> {
+        let first = self.ctes.len();
+        for cte in &with.ctes {
+            if self.ctes[first..].iter().any(|other| same(&other.name, &cte.name)) {
+                return Err(Error::NonUniqTable { table: cte.name.clone() });
+            }
+            let visible = self.ctes.len();
+            let query = Rc::new(cte.query.clone());
+            if let Some(meanings) = &mut self.meanings {
+                meanings.note_copy(&cte.query, Rc::clone(&query));
+            }
+            self.ctes.push(Rc::new(CteScope {
+                name: cte.name.clone(),
+                columns: cte.columns.clone(),
+                query,
+                outer: outer.cloned(),
+                visible,
+                bound: Cell::new(None),
+                itself: with.recursive.then(RefCell::default),
+            }));
+        }
+        Ok(())
+    }
+
+    pub(super) fn find_cte(&self, name: &str) -> Option<Rc<CteScope>> {
+        self.ctes.iter().rev().find(|cte| same(&cte.name, name)).cloned()
+    }
+
+    /// One reading of a common table expression, which the first one binds.
+    pub(super) fn read_cte(&mut self, cte: &CteScope) -> Result<CteRead> {
+        let (number, schema) = match cte.bound.get() {
+            Some(number) => (number, self.columns_again(number)),
+            None if cte.is_open() => return self.read_itself(cte),
+            None => {
+                let visible = cte.visible + usize::from(cte.itself.is_some());
+                let hidden = self.ctes.split_off(visible);
+                let purpose = std::mem::replace(&mut self.purpose, Purpose::Read);
+                let plan = match cte.itself {
+                    Some(_) => self.bind_recursive(cte, &cte.query, cte.outer.as_ref()),
+                    None => self.bind_query(&cte.query, cte.outer.as_ref()),
+                };
+                self.purpose = purpose;
+                self.ctes.truncate(visible);
+                self.ctes.extend(hidden);
+                let plan = plan?;
+                let schema = plan.schema().clone();
+                self.bound_ctes.push(LogicalCte { name: cte.name.clone(), plan });
+                cte.bound.set(Some(self.bound_ctes.len() - 1));
+                (self.bound_ctes.len() - 1, schema)
+            }
+        };
+        let outward = free_columns(&self.bound_ctes[number].plan);
+        let places = (0..schema.len()).collect();
+        let rows_of = CteRows::All(number);
+        Ok(CteRead { rows_of, name: cte.name.clone(), places, schema, outward, rows: 1.0 })
+    }
+
+    /// The columns of an expression that is read once more, and its keys, under new ids.
+    fn columns_again(&mut self, number: usize) -> SchemaRef {
+        let before = self.bound_ctes[number].plan.schema().clone();
+        let mut ids: HashMap<ColumnId, ColumnId> = HashMap::new();
+        for id in before.ids() {
+            ids.entry(id).or_insert_with(|| self.new_id());
+        }
+        let new = |id: &ColumnId| ids.get(id).copied();
+        let again = self.keys.iter().map(|table| TableKeys {
+            keys: table.keys.iter().filter_map(|key| key.iter().map(new).collect()).collect(),
+            all: table.all.iter().filter_map(new).collect(),
+        });
+        let again: Vec<TableKeys> = again.filter(|table| !table.keys.is_empty()).collect();
+        self.keys.extend(again);
+        let renamed = |column: &OutputColumn| OutputColumn { id: ids[&column.id], ..column.clone() };
+        Schema::new(before.columns.iter().map(renamed).collect())
+    }
+
+    pub(super) fn bind_body(
+        &mut self,
+        query: &ast::Query,
+        outer: Option<&Rc<ScopeChain>>,
+    ) -> Result<LogicalPlan> {
+        let limit = self.bind_limit(query.limit.as_ref())?;
+        let plan = match &query.body {
+            ast::SetExpr::Select(select) => {
+                return self.bind_select(select, &query.order_by, limit, &query.locking, outer);
+            }
+            ast::SetExpr::Table(name) => {
+                return self.bind_select(&all_of(name), &query.order_by, limit, &query.locking, outer);
+            }
+            body if query.locking.is_empty() => self.bind_set_expr(body, outer)?,
+            body => {
+                let mut body = body.clone();
+                lock_last(&mut body, &query.locking);
+                self.bind_set_expr(&body, outer)?
+            }
+        };
+        self.order_and_limit(plan, &query.order_by, limit, outer)
+    }
+
+    pub(super) fn bind_set_expr(
+        &mut self,
+        body: &ast::SetExpr,
+        outer: Option<&Rc<ScopeChain>>,
+    ) -> Result<LogicalPlan> {
+        match body {
+            ast::SetExpr::Select(select) => self.bind_select(select, &[], LimitClause::default(), &[], outer),
+            ast::SetExpr::Query(query) => self.bind_query(query, outer),
+            ast::SetExpr::Values(rows) => self.bind_values(rows, outer),
+            ast::SetExpr::Table(name) => {
+                self.bind_select(&all_of(name), &[], LimitClause::default(), &[], outer)
+            }
+            ast::SetExpr::SetOp { op: ast::SetOp::Union, all, left, right } => {
+                self.bind_union(*all, left, right, outer)
+            }
+            ast::SetExpr::SetOp { op, all, left, right } => {
+                let kind = if *op == ast::SetOp::Intersect { JoinKind::Semi } else { JoinKind::Anti };
+                self.bind_set_join(kind, *all, left, right, outer)
+            }
+        }
+    }
+
+    /// INTERSECT and EXCEPT: the distinct left rows with (without) an equal right one, NULL being equal to NULL. With ALL equal rows are
+    /// counted, and a row's partner is the one with its number.
+    fn bind_set_join(
+        &mut self,
+        kind: JoinKind,
+        all: bool,
+        left: &ast::SetExpr,
+        right: &ast::SetExpr,
+        outer: Option<&Rc<ScopeChain>>,
+    ) -> Result<LogicalPlan> {
+        let left = self.bind_set_expr(left, outer)?;
+        let right = self.bind_set_expr(right, outer)?;
+        let (left, right, _) = self.alike(left, right)?;
+        let columns = left.schema().clone();
+        let (left, right) = match all {
+            true => (self.count_equal(left)?, self.count_equal(right)?),
+            false => (LogicalPlan::Distinct { input: Box::new(left) }, right),
+        };
+        let pairs = left.schema().columns.iter().zip(&right.schema().columns);
+        let filter = pairs
+            .map(|(l, r)| self.call("<=>", vec![column_expr(l), column_expr(r)]))
+            .collect::<Result<_>>()?;
+        let schema = left.schema().clone();
+        let (left, right) = (Box::new(left), Box::new(right));
+        let joined = LogicalPlan::Join(Join { kind, left, right, filter, schema, straight: false });
+        if !all {
+            return Ok(joined);
+        }
+        let exprs = columns.columns.iter().map(column_expr).collect();
+        Ok(LogicalPlan::Project { input: Box::new(joined), exprs, schema: columns })
+    }
+
+    fn bind_union(
+        &mut self,
+        all: bool,
+        left: &ast::SetExpr,
+        right: &ast::SetExpr,
+        outer: Option<&Rc<ScopeChain>>,
+    ) -> Result<LogicalPlan> {
+        if counts_found_rows(right) {
+            return Err(Error::WrongPlacement { option: "SQL_CALC_FOUND_ROWS" });
+        }
+        let left = self.bind_set_expr(left, outer)?;
+        let right = self.bind_set_expr(right, outer)?;
+        self.unite(all, left, right)
+    }
+
+    /// The rows of two plans, as UNION gives them.
+    pub(super) fn unite(&mut self, all: bool, left: LogicalPlan, right: LogicalPlan) -> Result<LogicalPlan> {
+        let (left, right, columns) = self.alike(left, right)?;
+        let union = LogicalPlan::Union { inputs: vec![left, right], schema: Schema::new(columns) };
+        Ok(if all { union } else { LogicalPlan::Distinct { input: Box::new(union) } })
+    }
+
+    /// Both sides of a set operation brought to common types, and the columns of the result.
+    fn alike(
+        &mut self,
+        left: LogicalPlan,
+        right: LogicalPlan,
+    ) -> Result<(LogicalPlan, LogicalPlan, Vec<OutputColumn>)> {
+        if left.schema().len() != right.schema().len() {
+            return Err(Error::WrongNumberOfColumns);
+        }
+        let mut columns = Vec::with_capacity(left.schema().len());
+        for place in 0..left.schema().len() {
+            let ty = self.unify(&[&made_of(&left, place), &made_of(&right, place)])?;
+            let name = left.schema().columns[place].name.clone();
+            columns.push(OutputColumn::computed(self.new_id(), name, ty));
+        }
+        Ok((self.cast_to(left, &columns)?, self.cast_to(right, &columns)?, columns))
+    }
+
+    /// Brings a plan's columns to the types of `columns`.
+    fn cast_to(&mut self, plan: LogicalPlan, columns: &[OutputColumn]) -> Result<LogicalPlan> {
+        let schema = plan.schema().clone();
+        let same_types = schema
+            .columns
+            .iter()
+            .zip(columns)
+            .all(|(have, want)| super::types::same_representation(&have.ty, &want.ty));
+        if same_types {
+            return Ok(plan);
+        }
+        let (mut exprs, mut outputs) = (Vec::new(), Vec::new());
+        for (have, want) in schema.columns.iter().zip(columns) {
+            let cast = self.cast(column_expr(have), &want.ty)?;
+            outputs.push(OutputColumn::computed(self.new_id(), want.name.clone(), want.ty.clone()));
+            exprs.push(cast);
+        }
+        Ok(LogicalPlan::Project { input: Box::new(plan), exprs, schema: Schema::new(outputs) })
+    }
+
+    fn bind_values(
+        &mut self,
+        rows: &[Vec<ast::Expr>],
+        outer: Option<&Rc<ScopeChain>>,
+    ) -> Result<LogicalPlan> {
+        let chain = Rc::new(ScopeChain::new(Scope::default(), outer.cloned()));
+        let mut names = ExprScope::new(&chain, Clause::FieldList);
+        names.once = outer.is_none();
+        let mut bound: Vec<Vec<Expr>> = Vec::with_capacity(rows.len());
+        for (i, row) in rows.iter().enumerate() {
+            if row.len() != rows[0].len() {
+                return Err(Error::WrongValueCountOnRow { row: i + 1 });
+            }
+            if row.contains(&ast::Expr::Default(None)) {
+                return Err(Error::DefaultInValues);
+            }
+            bound.push(row.iter().map(|expr| self.bind_expr(expr, &mut names)).collect::<Result<_>>()?);
+        }
+        names.reject_applies("a correlated subquery in VALUES")?;
+        let mut columns = Vec::new();
+        for i in 0..bound[0].len() {
+            let ty = match bound.as_slice() {
+                [one] => one[i].field_type().clone(),
+                rows => self.unify(&rows.iter().map(|row| &row[i]).collect::<Vec<_>>())?,
+            };
+            columns.push(self.output(&format!("column_{i}"), ty));
+        }
+        for row in &mut bound {
+            for (value, column) in row.iter_mut().zip(&columns) {
+                *value = self.cast(value.clone(), &column.ty)?;
+            }
+        }
+        Ok(LogicalPlan::Values { rows: bound, schema: Schema::new(columns) })
+    }
+
+    /// `DO expr, …`: evaluates and shows nothing.
+    pub(super) fn bind_do(&mut self, exprs: &[ast::Expr]) -> Result<LogicalPlan> {
+        let item = |expr: &ast::Expr| ast::SelectItem::Expr {
+            expr: expr.clone(),
+            alias: None,
+            title: String::new(),
+        };
+        let select = ast::Select { items: exprs.iter().map(item).collect(), ..ast::Select::default() };
+        self.bind_select(&select, &[], LimitClause::default(), &[], None)
+    }
+
+    /// ORDER BY and LIMIT over a set operation: names and numbers of its output columns.
+    pub(super) fn order_and_limit(
+        &mut self,
+        mut plan: LogicalPlan,
+        order_by: &[ast::OrderItem],
+        limit: LimitClause,
+        outer: Option<&Rc<ScopeChain>>,
+    ) -> Result<LogicalPlan> {
+        if !order_by.is_empty() {
+            let schema = plan.schema().clone();
+            let mut scope = Scope::default();
+            scope.add_table("", "", schema.columns.iter().cloned().map(|column| (column, true)))?;
+            let chain = Rc::new(ScopeChain::new(scope, outer.cloned()));
+            let mut names = ExprScope::new(&chain, Clause::OrderBy);
+            let mut keys = Vec::with_capacity(order_by.len());
+            for (number, item) in order_by.iter().enumerate() {
+                if let ast::Expr::Column(ast::ColumnName { table: Some(table), .. }) = &item.expr {
+                    return Err(Error::OrderByOneSelect { table: table.clone() });
+                }
+                let bound = match ordinal(&item.expr) {
+                    Some(number) => at_ordinal(&schema.columns, number, Clause::OrderBy).map(column_expr),
+                    None => self.bind_expr(&item.expr, &mut names),
+                };
+                let expr = bound.map_err(|error| match error {
+                    Error::InvalidGroupFunction | Error::MisplacedWindowFunction { .. } => {
+                        Error::AggregateOrderUnion { number: number + 1 }
+                    }
+                    other => other,
+                })?;
+                keys.push(SortKey { expr, desc: item.desc });
+            }
+            let applies = std::mem::take(&mut names.applies);
+            let is_extended = !applies.is_empty();
+            for apply in applies {
+                plan = self.apply(plan, apply)?;
+            }
+            plan = limited(LogicalPlan::Sort { input: Box::new(plan), keys }, limit);
+            if is_extended {
+                let exprs = schema.columns.iter().map(column_expr).collect();
+                plan = LogicalPlan::Project { input: Box::new(plan), exprs, schema };
+            }
+            return Ok(plan);
+        }
+        Ok(limited(plan, limit))
+    }
+
+    pub(super) fn bind_limit(&mut self, limit: Option<&ast::Limit>) -> Result<LimitClause> {
+        let Some(limit) = limit else { return Ok(LimitClause::default()) };
+        let chain = Rc::new(ScopeChain::default());
+        let mut names = ExprScope::new(&chain, Clause::Values);
+        let count = Some(self.bind_expr(&limit.count, &mut names)?);
+        let offset = limit.offset.as_ref().map(|offset| self.bind_expr(offset, &mut names)).transpose()?;
+        Ok(LimitClause { offset, count })
+    }
+}
+
+/// `SELECT * FROM name`
+fn all_of(name: &ast::ObjectName) -> ast::Select {
+    let name = name.clone();
+    let factor = ast::TableFactor { name, alias: None, partitions: Vec::new(), index_hints: Vec::new() };
+    ast::Select {
+        items: vec![ast::SelectItem::Wildcard],
+        from: vec![ast::TableRef::Table(factor)],
+        ..ast::Select::default()
+    }
+}
+
+/// FOR UPDATE behind a set operation is about its last SELECT.
+fn lock_last(body: &mut ast::SetExpr, clauses: &[ast::Locking]) {
+    match body {
+        ast::SetExpr::SetOp { right, .. } => lock_last(right, clauses),
+        ast::SetExpr::Query(query) => query.locking.extend_from_slice(clauses),
+        ast::SetExpr::Values(_) => {}
+        ast::SetExpr::Select(_) | ast::SetExpr::Table(_) => {
+            let last = std::mem::replace(body, ast::SetExpr::Values(Vec::new()));
+            let mut query = ast::Query::plain(last);
+            query.locking = clauses.to_vec();
+            *body = ast::SetExpr::Query(Box::new(query));
+        }
+    }
+}
+
+/// What a column of a plan is computed by: that decides which side's collation a UNION takes.
+fn made_of(plan: &LogicalPlan, place: usize) -> Expr {
+    match plan {
+        LogicalPlan::Project { exprs, .. } => exprs[place].clone(),
+        LogicalPlan::Values { rows, .. } if !rows.is_empty() => rows[0][place].clone(),
+        LogicalPlan::Distinct { input }
+        | LogicalPlan::Sort { input, .. }
+        | LogicalPlan::Limit { input, .. } => made_of(input, place),
+        LogicalPlan::Union { inputs, schema } => {
+            let mut all = inputs.iter().map(|input| made_of(input, place));
+            let constant = all.all(|expr| expr.is_constant());
+            let column = &schema.columns[place];
+            // NULL would say nothing about its character set.
+            let stand_in = if column.ty.has_charset() { Datum::String("".into()) } else { Datum::Null };
+            if constant { Expr::literal(stand_in, column.ty.clone()) } else { column_expr(column) }
+        }
+        other => column_expr(&other.schema().columns[place]),
+    }
+}
+
+/// Whether the first SELECT says SQL_CALC_FOUND_ROWS, about all rows of the statement.
+pub(super) fn counts_found_rows(body: &ast::SetExpr) -> bool {
+    match body {
+        ast::SetExpr::Select(select) => select.calc_found_rows,
+        ast::SetExpr::SetOp { left, .. } => counts_found_rows(left),
+        ast::SetExpr::Query(query) => counts_found_rows(&query.body),
+        ast::SetExpr::Values(_) | ast::SetExpr::Table(_) => false,
+    }
+}
+
+/// Takes the word from the first SELECT: whoever still says it has no say.
+pub(super) fn take_found_rows(body: &mut ast::SetExpr) {
+    match body {
+        ast::SetExpr::Select(select) => select.calc_found_rows = false,
+        ast::SetExpr::SetOp { left, .. } => take_found_rows(left),
+        ast::SetExpr::Query(query) => take_found_rows(&mut query.body),
+        ast::SetExpr::Values(_) | ast::SetExpr::Table(_) => {}
+    }
+}
+
+/// Puts a limit on a plan, unless there is none.
+pub(super) fn limited(plan: LogicalPlan, limit: LimitClause) -> LogicalPlan {
+    if limit.count.is_none() && limit.offset.is_none() {
+        return plan;
+    }
+    LogicalPlan::Limit { input: Box::new(plan), limit }
+}
+
+/// `ORDER BY 2`: a bare integer literal is the number of a select item.
+pub(super) fn ordinal(expr: &ast::Expr) -> Option<u64> {
+    match expr {
+        ast::Expr::Literal(ast::Literal::Int(number)) => Some(*number),
+        _ => None,
+    }
+}
+
+/// The item with a number, from 1.
+pub(super) fn at_ordinal<T>(items: &[T], number: u64, clause: Clause) -> Result<&T> {
+    usize::try_from(number)
+        .ok()
+        .and_then(|number| items.get(number.checked_sub(1)?))
+        .ok_or_else(|| Error::bad_field(number.to_string(), clause.name()))
+}

@@ -1,0 +1,232 @@
+//! WITH RECURSIVE: query blocks that give the first rows, then such as make new rows of those.
+//!
+//! Which blocks read the expression itself shows when they are bound, one after the other: its columns are those of the blocks before
+//! the first such one. MySQL's rules for these blocks see to it that each new row can be looked at alone.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+
+use super::{CteScope, limited};
+use crate::binder::Binder;
+use crate::binder::scope::ScopeChain;
+use crate::plan::exprs::children;
+use crate::plan::logical::{CteRead, CteRows, JoinKind, LogicalPlan, Recursion};
+use crate::plan::schema::{OutputColumn, Schema, SchemaRef};
+use rutile_error::{Error, Result};
+use rutile_parser::ast;
+
+/// New rows that a step finds, by estimate.
+const NEW_ROWS_GUESS: f64 = 10.0;
+
+/// What the name of a common table expression means within it.
+#[derive(Debug, Default)]
+pub(crate) struct Itself {
+    /// Its blocks are being bound.
+    open: bool,
+    number: usize,
+    /// Its columns, as far as they are known.
+    columns: Option<SchemaRef>,
+    /// How deep the block stands that may read it: not in a subquery.
+    depth: usize,
+    is_read: bool,
+    is_union: bool,
+}
+
+/// A part of a UNION.
+struct Block<'q> {
+    /// Joined to those before it by UNION DISTINCT.
+    distinct: bool,
+    body: &'q ast::SetExpr,
+}
+
+impl CteScope {
+    /// Whether its own blocks are being bound.
+    pub(crate) fn is_open(&self) -> bool {
+        self.itself.as_ref().is_some_and(|itself| itself.borrow().open)
+    }
+}
+
+impl Binder<'_> {
+    /// Binds an expression that may read itself.
+    pub(crate) fn bind_recursive(
+        &mut self,
+        cte: &CteScope,
+        query: &ast::Query,
+        outer: Option<&Rc<ScopeChain>>,
+    ) -> Result<LogicalPlan> {
+        let Some(itself) = &cte.itself else { return self.bind_query(query, outer) };
+        self.recursions += 1;
+        *itself.borrow_mut() = Itself { open: true, number: self.recursions, ..Itself::default() };
+        let plan = self.within(query, outer, &|binder| binder.bind_blocks(cte, itself, query, outer));
+        itself.borrow_mut().open = false;
+        plan
+    }
+
+    fn bind_blocks(
+        &mut self,
+        cte: &CteScope,
+        itself: &RefCell<Itself>,
+        query: &ast::Query,
+        outer: Option<&Rc<ScopeChain>>,
+    ) -> Result<LogicalPlan> {
+        let mut blocks = Vec::new();
+        collect_blocks(&query.body, false, &mut blocks);
+        itself.borrow_mut().is_union = blocks.len() > 1;
+        if blocks.len() == 1 {
+            return self.bind_body(query, outer);
+        }
+        let (mut seed, mut steps, mut distinct) = (None, Vec::new(), false);
+        for Block { distinct: joined_distinct, body } in blocks {
+            {
+                let mut itself = itself.borrow_mut();
+                itself.columns = seed.as_ref().map(|seed: &LogicalPlan| seed.schema().clone());
+                itself.depth = self.depth + usize::from(matches!(body, ast::SetExpr::Query(_)));
+                itself.is_read = false;
+            }
+            let plan = self.bind_set_expr(body, outer)?;
+            let is_step = itself.borrow().is_read;
+            if is_step {
+                check_step(&cte.name, itself.borrow().number, body, &plan)?;
+                if distinct && !joined_distinct {
+                    return Err(Error::not_supported(
+                        "recursive query blocks with UNION DISTINCT then UNION ALL, in recursive Common Table Expression",
+                    ));
+                }
+                distinct = joined_distinct;
+                steps.push(plan);
+            } else if !steps.is_empty() {
+                return Err(Error::RecursionWithoutSeed { name: cte.name.clone() });
+            } else {
+                seed = Some(match seed {
+                    None => plan,
+                    Some(before) => self.unite(!joined_distinct, before, plan)?,
+                });
+            }
+        }
+        let seed = seed.ok_or_else(|| Error::RecursionWithoutSeed { name: cte.name.clone() })?;
+        let limit = self.bind_limit(query.limit.as_ref())?;
+        if steps.is_empty() {
+            return self.order_and_limit(seed, &query.order_by, limit, outer);
+        }
+        if !query.order_by.is_empty() {
+            return Err(Error::not_supported("ORDER BY over UNION in recursive Common Table Expression"));
+        }
+        if steps.iter().any(|step| step.schema().len() != seed.schema().len()) {
+            return Err(Error::WrongNumberOfColumns);
+        }
+        let schema = self.columns_of(cte, seed.schema());
+        let (number, seed) = (itself.borrow().number, Box::new(seed));
+        let recursion = Recursion { number, seed, steps, distinct, limit: limit.clone(), schema };
+        Ok(limited(LogicalPlan::Recursion(recursion), limit))
+    }
+
+    /// The expression's columns as its rows are kept: any may be NULL later on.
+    fn columns_of(&mut self, cte: &CteScope, seed: &SchemaRef) -> SchemaRef {
+        let columns = seed.columns.iter().enumerate().map(|(place, column)| {
+            let name = cte.columns.get(place).unwrap_or(&column.name);
+            let mut ty = column.ty.clone().with_not_null(false);
+            if ty.family() == rutile_expr::types::field_type::Family::Null {
+                ty = rutile_expr::types::FieldType::varchar(0, rutile_expr::Collation::Binary);
+            }
+            OutputColumn::computed(self.new_id(), name.clone(), ty)
+        });
+        Schema::new(columns.collect())
+    }
+
+    /// A block of the expression reads the expression.
+    pub(crate) fn read_itself(&mut self, cte: &CteScope) -> Result<CteRead> {
+        let name = cte.name.clone();
+        let Some(itself) = &cte.itself else { return Err(Error::internal("no recursion to read from")) };
+        let mut itself = itself.borrow_mut();
+        if !itself.is_union {
+            return Err(Error::RecursionWithoutUnion { name });
+        }
+        let Some(columns) = itself.columns.clone() else { return Err(Error::RecursionWithoutSeed { name }) };
+        if itself.depth != self.depth || itself.is_read {
+            return Err(Error::RecursionReadTwice { name });
+        }
+        itself.is_read = true;
+        let schema = self.columns_of(cte, &columns);
+        let places = (0..schema.len()).collect();
+        let rows_of = CteRows::New(itself.number);
+        Ok(CteRead { rows_of, name, places, schema, outward: Vec::new(), rows: NEW_ROWS_GUESS })
+    }
+}
+
+/// The blocks of a chain of unions, in order.
+fn collect_blocks<'q>(body: &'q ast::SetExpr, distinct: bool, blocks: &mut Vec<Block<'q>>) {
+    match body {
+        ast::SetExpr::SetOp { op: ast::SetOp::Union, all, left, right } => {
+            collect_blocks(left, distinct, blocks);
+            match &**right {
+                // Parentheses around more of the same change nothing.
+                ast::SetExpr::Query(query) if is_plain(query) && unites_all(&query.body) => {
+                    collect_blocks(&query.body, !all, blocks);
+                }
+                right => blocks.push(Block { distinct: !all, body: right }),
+            }
+        }
+        body => blocks.push(Block { distinct, body }),
+    }
+}
+
+fn is_plain(query: &ast::Query) -> bool {
+    query.with.is_none()
+        && query.order_by.is_empty()
+        && query.limit.is_none()
+        && query.locking.is_empty()
+        && query.into.is_none()
+}
+
+/// Whether all of it is UNION ALL.
+fn unites_all(body: &ast::SetExpr) -> bool {
+    match body {
+        ast::SetExpr::SetOp { op, all, left, .. } => *op == ast::SetOp::Union && *all && unites_all(left),
+        _ => true,
+    }
+}
+
+/// Refuses blocks that need more than one new row at a time.
+fn check_step(name: &str, number: usize, body: &ast::SetExpr, plan: &LogicalPlan) -> Result<()> {
+    let sorts = match body {
+        ast::SetExpr::Query(query) => !query.order_by.is_empty() || query.limit.is_some(),
+        ast::SetExpr::Select(select) => select.distinct,
+        ast::SetExpr::SetOp { .. } => return Err(Error::RecursionInSetOperation),
+        _ => false,
+    };
+    if sorts {
+        return Err(Error::not_supported(
+            "ORDER BY / LIMIT / SELECT DISTINCT in recursive query block of Common Table Expression",
+        ));
+    }
+    check_way(name, number, plan).map(|_| ())
+}
+
+/// Whether a plan reads the new rows; what stands above them must be able to work row by row, and they must be read first.
+fn check_way(name: &str, number: usize, plan: &LogicalPlan) -> Result<bool> {
+    if let LogicalPlan::CteRead(read) = plan {
+        return Ok(read.rows_of == CteRows::New(number));
+    }
+    let mut place = None;
+    for (at, child) in children(plan).into_iter().enumerate() {
+        if check_way(name, number, child)? {
+            place = Some(at);
+        }
+    }
+    let Some(place) = place else { return Ok(false) };
+    let name = || name.to_owned();
+    match plan {
+        LogicalPlan::Aggregate(_) | LogicalPlan::Window(_) => {
+            Err(Error::RecursionWithAggregate { name: name() })
+        }
+        LogicalPlan::Join(join) => {
+            let is_late = match join.kind {
+                JoinKind::Left => place == 1,
+                JoinKind::Right => place == 0,
+                _ => join.straight && place == 1,
+            };
+            if is_late { Err(Error::RecursionReadLate { name: name() }) } else { Ok(true) }
+        }
+        _ => Ok(true),
+    }
+}

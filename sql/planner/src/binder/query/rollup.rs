@@ -1,0 +1,116 @@
+//! GROUP BY … WITH ROLLUP: the groups by all columns, by all but the last, and so on to the grand total.
+//!
+//! Each row has a flag per grouping column, 1 where it is a total over it: GROUPING() is made of them.
+
+use rutile_expr::Expr;
+
+use crate::binder::{Binder, ExprScope, column_expr};
+use crate::plan::exprs::same_expr;
+use crate::plan::logical::{Aggregate, LogicalPlan, SortKey};
+use crate::plan::schema::{ColumnId, OutputColumn, Schema};
+use rutile_error::{Error, Result};
+use rutile_parser::ast;
+
+/// A call of GROUPING().
+#[derive(Debug, Clone)]
+pub(crate) struct Groupings {
+    /// The column that stands for its value.
+    pub id: ColumnId,
+    pub args: Vec<Expr>,
+}
+
+impl Binder<'_> {
+    /// The union of the levels under the aggregate's own column ids, the flags, and the order MySQL gives it: each total behind its rows.
+    pub(crate) fn roll_up(
+        &mut self,
+        aggregate: Aggregate,
+        levels: usize,
+    ) -> Result<(LogicalPlan, Vec<Expr>, Vec<SortKey>)> {
+        let flag_type = Expr::int(0).field_type().clone();
+        let mut columns: Vec<OutputColumn> = aggregate.schema.columns.clone();
+        columns.iter_mut().take(levels).for_each(|column| column.ty.not_null = false);
+        let flags: Vec<OutputColumn> = (0..levels).map(|_| self.output("", flag_type.clone())).collect();
+        let mut inputs = Vec::with_capacity(levels + 1);
+        for kept in (0..=levels).rev() {
+            inputs.push(self.level(&aggregate, &columns, levels, kept)?);
+        }
+        let mut keys = Vec::with_capacity(levels * 2);
+        for (column, flag) in columns.iter().zip(&flags) {
+            keys.push(SortKey { expr: column_expr(flag), desc: false });
+            keys.push(SortKey { expr: column_expr(column), desc: false });
+        }
+        let of_rows = flags.iter().map(column_expr).collect();
+        columns.extend(flags);
+        Ok((LogicalPlan::Union { inputs, schema: Schema::new(columns) }, of_rows, keys))
+    }
+
+    /// `GROUPING(a, b)`: a column for now, as the groups are not known yet.
+    pub(crate) fn bind_grouping(
+        &mut self,
+        function: &ast::Function,
+        names: &mut ExprScope<'_>,
+    ) -> Result<Expr> {
+        if names.aggregates.is_none() {
+            return Err(Error::InvalidGroupFunction);
+        }
+        if names.in_aggregate {
+            // Rows that are still to be grouped are no totals.
+            return Ok(Expr::int(0));
+        }
+        let args = function.args.iter().map(|arg| self.bind_expr(arg, names)).collect::<Result<_>>()?;
+        let output = self.output("", Expr::int(0).field_type().clone());
+        let column = column_expr(&output);
+        if let Some(aggregates) = &mut names.aggregates {
+            aggregates.groupings.push(Groupings { id: output.id, args });
+        }
+        Ok(column)
+    }
+
+    /// What a GROUPING() is made of, from the flags of the grouping columns; there are none without ROLLUP.
+    pub(crate) fn grouping_value(&self, call: &Groupings, group: &[Expr], flags: &[Expr]) -> Result<Expr> {
+        let mut bits = Expr::int(0);
+        for (i, arg) in call.args.iter().enumerate() {
+            let place = group.iter().position(|key| same_expr(key, arg));
+            let place = place.ok_or(Error::NotGroupingColumn { number: i + 1 })?;
+            let Some(flag) = flags.get(place) else { continue };
+            let bit = Expr::int(1 << (call.args.len() - 1 - i));
+            let bit = self.call("*", vec![flag.clone(), bit])?;
+            bits = self.call("+", vec![bits, bit])?;
+        }
+        Ok(bits)
+    }
+
+    /// The groups by the first `kept` columns; NULL stands for the others.
+    fn level(
+        &mut self,
+        whole: &Aggregate,
+        columns: &[OutputColumn],
+        levels: usize,
+        kept: usize,
+    ) -> Result<LogicalPlan> {
+        let calls = whole.schema.columns[levels..].to_vec();
+        let schema = whole.schema.columns[..kept].iter().chain(&calls).cloned().collect();
+        let aggregate = LogicalPlan::Aggregate(Aggregate {
+            input: whole.input.clone(),
+            group: whole.group[..kept].to_vec(),
+            calls: whole.calls.clone(),
+            schema: Schema::new(schema),
+        });
+        let (mut exprs, mut outputs) = (Vec::new(), Vec::new());
+        for (place, column) in columns.iter().enumerate() {
+            exprs.push(match place {
+                rolled if rolled >= kept && rolled < levels => {
+                    Expr::literal(rutile_expr::types::Datum::Null, column.ty.clone())
+                }
+                _ => column_expr(column),
+            });
+            outputs.push(self.output(&column.name, column.ty.clone()));
+        }
+        for place in 0..levels {
+            let flag = Expr::int(i64::from(place >= kept));
+            outputs.push(self.output("", flag.field_type().clone()));
+            exprs.push(flag);
+        }
+        Ok(LogicalPlan::Project { input: Box::new(aggregate), exprs, schema: Schema::new(outputs) })
+    }
+}

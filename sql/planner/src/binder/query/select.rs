@@ -1,0 +1,656 @@
+//! One SELECT block.
+
+use std::rc::Rc;
+
+use rutile_expr::Expr;
+use rutile_expr::SqlMode;
+use rutile_expr::result_metadata::shown_type;
+
+use super::aggregate::Aggregates;
+use super::locking;
+use super::window::Windows;
+use super::{at_ordinal, limited, ordinal};
+use crate::binder::scope::{Clause, ScopeChain, same};
+use crate::binder::{Binder, ExprScope, Purpose, column_expr, filtered};
+use crate::plan::exprs::same_expr;
+use crate::plan::logical::{AggregateCall, LimitClause, LockedTable, LogicalPlan, SortKey};
+use crate::plan::schema::{OutputColumn, Schema};
+use rutile_catalog::privilege::Privileges;
+use rutile_error::{Error, Result};
+use rutile_parser::ast;
+
+/// One bound item of a select list.
+#[derive(Debug, Clone)]
+pub(crate) struct Item {
+    pub title: String,
+    /// An alias was written.
+    pub aliased: bool,
+    pub expr: Expr,
+    /// The column, where the item is nothing but one.
+    pub column: Option<OutputColumn>,
+}
+
+/// The clauses after FROM, bound.
+struct Block {
+    items: Vec<Item>,
+    group: Vec<Expr>,
+    having: Vec<Expr>,
+    order: Vec<SortKey>,
+    aggregates: Aggregates,
+    applies: Vec<super::subquery::PendingApply>,
+    rollup: bool,
+}
+
+impl Binder<'_> {
+    /// Binds a SELECT with the ORDER BY, LIMIT and FOR UPDATE written after it.
+    pub(crate) fn bind_select(
+        &mut self,
+        select: &ast::Select,
+        order_by: &[ast::OrderItem],
+        limit: LimitClause,
+        locking: &[ast::Locking],
+        outer: Option<&Rc<ScopeChain>>,
+    ) -> Result<LogicalPlan> {
+        if select.calc_found_rows && self.depth > 1 {
+            return Err(Error::WrongPlacement { option: "SQL_CALC_FOUND_ROWS" });
+        }
+        let shared = [ast::Locking::SHARE];
+        let locks_reads = locking.is_empty() && self.ctx.statement.txn.locks_reads();
+        let locking = if locks_reads { &shared[..] } else { locking };
+        let assigns = assigns_variables(select, order_by);
+        let outside = std::mem::replace(&mut self.assigning, assigns);
+        let bound = self.bind_select_block(select, order_by, limit, locking, outer);
+        self.assigning = outside;
+        bound
+    }
+
+    fn bind_select_block(
+        &mut self,
+        select: &ast::Select,
+        order_by: &[ast::OrderItem],
+        limit: LimitClause,
+        clauses: &[ast::Locking],
+        outer: Option<&Rc<ScopeChain>>,
+    ) -> Result<LogicalPlan> {
+        let purpose = if clauses.is_empty() { Purpose::Read } else { Purpose::Lock };
+        let outside = std::mem::replace(&mut self.purpose, purpose);
+        let outside_keys = std::mem::take(&mut self.changes.keys);
+        let from = self.bind_from(&select.from, outer);
+        self.purpose = outside;
+        let keys = std::mem::replace(&mut self.changes.keys, outside_keys);
+        let from = from?;
+        let mut plan = crate::binder::hints::apply(from.plan, select, &self.ctx.statement.eval.warnings);
+        let mut locks = Vec::new();
+        for lock in clauses {
+            let access = self.access();
+            locking::lock_scans(&mut plan, lock, &keys, &mut locks, &access)?;
+        }
+        let chain = Rc::new(ScopeChain::new(from.scope, outer.cloned()));
+        if let Some(condition) = &select.where_ {
+            plan = self.bind_where(plan, condition, &chain)?;
+        }
+        let block = self.bind_block(select, order_by, &chain)?;
+        let windowed = !block.aggregates.windows.used.is_empty();
+        if !locks.is_empty() && (block.aggregates.is_grouped || windowed || select.distinct || self.assigning)
+        {
+            // What is shown is not the rows any more.
+            plan = LogicalPlan::Lock { input: Box::new(plan), tables: std::mem::take(&mut locks) };
+        }
+        self.finish_block(plan, block, select.distinct, limit, locks)
+    }
+
+    /// WHERE: what needs no subquery is tested before those run that depend on the row.
+    pub(crate) fn bind_where(
+        &mut self,
+        plan: LogicalPlan,
+        condition: &ast::Expr,
+        chain: &Rc<ScopeChain>,
+    ) -> Result<LogicalPlan> {
+        let mut predicates = Vec::new();
+        let mut names = ExprScope::new(chain, Clause::Where);
+        for part in crate::binder::expr::conjuncts(condition) {
+            predicates.push(self.bind_condition(part, &mut names)?);
+        }
+        let applies = std::mem::take(&mut names.applies);
+        self.note_conditions(&predicates, &applies);
+        let (plain, on_applies): (Vec<_>, Vec<_>) = predicates.into_iter().partition(|predicate| {
+            predicate.columns().iter().all(|id| applies.iter().all(|a| a.output.id != *id))
+        });
+        let mut plan = filtered(plan, plain);
+        for apply in applies {
+            plan = self.apply(plan, apply)?;
+        }
+        Ok(filtered(plan, on_applies))
+    }
+
+    fn bind_block(
+        &mut self,
+        select: &ast::Select,
+        order_by: &[ast::OrderItem],
+        chain: &Rc<ScopeChain>,
+    ) -> Result<Block> {
+        let mut aggregates = Aggregates { windows: Windows::new(&select.windows)?, ..Aggregates::default() };
+        let mut applies = Vec::new();
+        let mut items = Vec::with_capacity(select.items.len());
+        let listed = select.items.iter().filter_map(|item| match item {
+            ast::SelectItem::Expr { title, .. } => Some((title.clone(), None)),
+            ast::SelectItem::Wildcard | ast::SelectItem::TableWildcard(_) => None,
+        });
+        chain.items.replace(listed.collect());
+        {
+            let mut names = ExprScope::new(chain, Clause::FieldList).with_aggregates(&mut aggregates);
+            for item in &select.items {
+                self.bind_item(item, &mut names, &mut items)?;
+            }
+            self.bind_unused_windows(&select.windows, &mut names)?;
+            applies.append(&mut names.applies);
+        }
+        let group = self.bind_group_by(select, chain, &items, &aggregates, &mut applies)?;
+        let mut having = Vec::new();
+        if let Some(condition) = &select.having {
+            aggregates.group_ids = group.iter().filter_map(plain_column).collect();
+            let mut names =
+                ExprScope::new(chain, Clause::Having).with_aggregates(&mut aggregates).with_items(&items);
+            for part in crate::binder::expr::conjuncts(condition) {
+                having.push(self.bind_condition(part, &mut names)?);
+            }
+            applies.append(&mut names.applies);
+        }
+        let grouped = !select.group_by.is_empty();
+        aggregates.has_group_by = grouped;
+        let is_one_row = !grouped && !aggregates.calls.is_empty();
+        let mut order = Vec::with_capacity(order_by.len());
+        for (i, key) in order_by.iter().enumerate() {
+            let mut names =
+                ExprScope::new(chain, Clause::OrderBy).with_aggregates(&mut aggregates).with_items(&items);
+            let expr = self.bind_order_key(&key.expr, &mut names, &items)?;
+            let needed = std::mem::take(&mut names.applies);
+            // One row has no order, but its keys must have a meaning.
+            if !is_one_row {
+                applies.extend(needed);
+                order.push(SortKey { expr, desc: key.desc });
+            }
+            if !grouped && !is_one_row && !aggregates.calls.is_empty() {
+                return Err(Error::OrderByAggregate { number: i + 1 });
+            }
+        }
+        if !grouped && !aggregates.groupings.is_empty() {
+            return Err(Error::InvalidGroupFunction);
+        }
+        aggregates.is_grouped = grouped || !aggregates.calls.is_empty();
+        aggregates.has_group_by = grouped;
+        aggregates.scope = Rc::clone(&chain.scope);
+        Ok(Block { items, group, having, order, aggregates, applies, rollup: select.with_rollup })
+    }
+
+    fn bind_item(
+        &mut self,
+        item: &ast::SelectItem,
+        names: &mut ExprScope<'_>,
+        items: &mut Vec<Item>,
+    ) -> Result<()> {
+        let scope = Rc::clone(&names.chain.scope);
+        let whole = |column: &OutputColumn| Item {
+            title: column.name.clone(),
+            aliased: false,
+            expr: column_expr(column),
+            column: Some(column.clone()),
+        };
+        match item {
+            ast::SelectItem::Wildcard => {
+                if scope.tables.is_empty() {
+                    return Err(Error::NoTablesUsed);
+                }
+                let shown = scope.columns.iter().filter(|c| c.visible && !c.merged_away);
+                self.check_whole(shown.clone().map(|c| &c.column))?;
+                self.note_list(item, shown.clone().map(|c| &c.column));
+                items.extend(shown.map(|c| whole(&c.column)));
+            }
+            ast::SelectItem::TableWildcard(table) => {
+                if !scope.has_table(table.schema.as_deref(), &table.name) {
+                    return Err(Error::BadTable { table: table.to_string() });
+                }
+                let of_table = scope.columns.iter().filter(|c| {
+                    c.visible
+                        && same(&c.column.table, &table.name)
+                        && table.schema.as_ref().is_none_or(|db| same(&c.column.db, db))
+                });
+                let mut of_table: Vec<_> = of_table.collect();
+                of_table.sort_by_key(|c| c.place);
+                self.check_whole(of_table.iter().map(|c| &c.column))?;
+                self.note_list(item, of_table.iter().map(|c| &c.column));
+                items.extend(of_table.into_iter().map(|c| whole(&c.column)));
+            }
+            ast::SelectItem::Expr { expr, alias, title } => {
+                let bound = self.bind_expr(expr, names)?;
+                let column = match (&bound, expr) {
+                    (Expr::Column { .. }, ast::Expr::Column(name)) => {
+                        names.chain.resolve(name, names.clause).ok().cloned()
+                    }
+                    _ => None,
+                };
+                // Tables of information_schema are views, which give their columns' names.
+                let view = column.as_ref().filter(|c| alias.is_none() && same(&c.db, "information_schema"));
+                let title = view.map_or(title, |column| &column.name).clone();
+                if let Some(listed) =
+                    names.chain.items.borrow_mut().iter_mut().find(|(_, bound)| bound.is_none())
+                {
+                    listed.1 = Some(bound.clone());
+                }
+                items.push(Item { title, aliased: alias.is_some(), expr: bound, column });
+            }
+        }
+        Ok(())
+    }
+
+    /// `*` is refused for the whole table where the account may not read one of its columns.
+    fn check_whole<'c>(&self, columns: impl IntoIterator<Item = &'c OutputColumn>) -> Result<()> {
+        let access = self.access();
+        if access.has_everywhere(Privileges::SELECT) {
+            return Ok(());
+        }
+        let is_denied = |column: &&OutputColumn| {
+            let on_column = access.on_column(&column.db, &column.org_table, &column.org_name);
+            !column.db.is_empty() && !on_column.has(Privileges::SELECT)
+        };
+        match columns.into_iter().find(is_denied) {
+            Some(column) => Err(access.denied(Privileges::SELECT, &column.org_table)),
+            None => Ok(()),
+        }
+    }
+
+    fn bind_group_by(
+        &mut self,
+        select: &ast::Select,
+        chain: &Rc<ScopeChain>,
+        items: &[Item],
+        aggregates: &Aggregates,
+        applies: &mut Vec<super::subquery::PendingApply>,
+    ) -> Result<Vec<Expr>> {
+        let mut group: Vec<Expr> = Vec::with_capacity(select.group_by.len());
+        for key in &select.group_by {
+            let mut names = ExprScope::new(chain, Clause::GroupBy);
+            let by_item = match (&key.expr, ordinal(&key.expr)) {
+                (_, Some(number)) => Some(at_ordinal(items, number, Clause::GroupBy)?),
+                (ast::Expr::Column(name), None) => match chain.scope.find(name, Clause::GroupBy) {
+                    Ok(Some(_)) => None,
+                    Ok(None) => find_item(items, name, Clause::GroupBy)?,
+                    // The select list may say which of several columns is meant.
+                    Err(error) => Some(find_item(items, name, Clause::GroupBy)?.ok_or(error)?),
+                },
+                _ => None,
+            };
+            let is_call = |id: &usize| {
+                aggregates.calls.iter().any(|call| call.output.id == *id) || aggregates.windows.computes(*id)
+            };
+            let expr = match by_item {
+                Some(item) if item.expr.columns().iter().any(is_call) => {
+                    return Err(Error::WrongGroupField { column: item.title.clone() });
+                }
+                Some(item) => {
+                    if let ast::Expr::Column(name) = &key.expr {
+                        self.note_item(name, item, items, &names);
+                    }
+                    item.expr.clone()
+                }
+                None => {
+                    names.items = items;
+                    let expr = self.bind_expr(&key.expr, &mut names)?;
+                    if expr.columns().iter().any(is_call) {
+                        return Err(Error::InvalidGroupFunction);
+                    }
+                    expr
+                }
+            };
+            applies.append(&mut names.applies);
+            if !group.iter().any(|other| same_expr(other, &expr)) {
+                group.push(expr);
+            }
+        }
+        Ok(group)
+    }
+
+    /// A name is an item's title first, a number an item's place; anything else is an expression over the table's columns.
+    fn bind_order_key(&mut self, key: &ast::Expr, names: &mut ExprScope<'_>, items: &[Item]) -> Result<Expr> {
+        if let Some(number) = ordinal(key) {
+            return Ok(at_ordinal(items, number, Clause::OrderBy)?.expr.clone());
+        }
+        if let ast::Expr::Column(name) = key
+            && let Some(item) = find_item(items, name, Clause::OrderBy)?
+        {
+            self.note_item(name, item, items, names);
+            return Ok(item.expr.clone());
+        }
+        self.bind_expr(key, names)
+    }
+
+    /// Aggregation, HAVING, the select list, DISTINCT, ORDER BY and LIMIT on top of what FROM and WHERE give.
+    fn finish_block(
+        &mut self,
+        mut plan: LogicalPlan,
+        block: Block,
+        distinct: bool,
+        limit: LimitClause,
+        locks: Vec<LockedTable>,
+    ) -> Result<LogicalPlan> {
+        let Block { mut items, group, mut having, mut order, mut aggregates, mut applies, rollup } = block;
+        let mut windows = std::mem::take(&mut aggregates.windows);
+        // Groups that are told apart by what is shown are distinct already.
+        let is_shown = |key: &Expr| items.iter().any(|item| same_expr(&item.expr, key));
+        let distinct = distinct && (rollup || group.is_empty() || !group.iter().all(is_shown));
+        if aggregates.is_grouped {
+            let inside = aggregates.applied_inside.clone();
+            let by: Vec<usize> = group.iter().flat_map(Expr::columns).collect();
+            let (before, after): (Vec<_>, Vec<_>) = applies
+                .into_iter()
+                .partition(|apply| inside.contains(&apply.output.id) || by.contains(&apply.output.id));
+            applies = after;
+            for apply in before {
+                plan = self.apply(plan, apply)?;
+            }
+            let groupings = aggregates.groupings.clone();
+            let keys = group.clone();
+            plan = self.aggregate(
+                plan,
+                group,
+                aggregates,
+                &mut windows,
+                &mut items,
+                &mut having,
+                &mut order,
+                &mut applies,
+            )?;
+            let mut flags = Vec::new();
+            if let (true, LogicalPlan::Aggregate(aggregate)) = (rollup, &plan) {
+                let (rolled, of_rows, keys) = self.roll_up(aggregate.clone(), keys.len())?;
+                (plan, flags) = (rolled, of_rows);
+                if !windows.used.is_empty() {
+                    plan = LogicalPlan::Sort { input: Box::new(plan), keys };
+                } else if order.is_empty() && !distinct {
+                    order = keys;
+                }
+            }
+            for call in &groupings {
+                let value = self.grouping_value(call, &keys, &flags)?;
+                let exprs = items.iter_mut().map(|item| &mut item.expr).chain(&mut having);
+                let exprs = exprs.chain(order.iter_mut().map(|key| &mut key.expr));
+                for expr in exprs.chain(windows.exprs_mut()) {
+                    crate::plan::exprs::put_for(expr, call.id, &value);
+                }
+            }
+        }
+        let of_windows = |apply: &super::subquery::PendingApply| {
+            let free = crate::plan::exprs::free_columns(&apply.plan);
+            free.iter().flat_map(Expr::columns).any(|id| windows.computes(id))
+        };
+        let (after, before): (Vec<_>, Vec<_>) = applies.into_iter().partition(of_windows);
+        for apply in before {
+            plan = self.apply(plan, apply)?;
+        }
+        plan = self.over_windows(filtered(plan, having), windows.used);
+        for apply in after {
+            plan = self.apply(plan, apply)?;
+        }
+        self.project_and_sort(plan, items, order, distinct, limit, locks)
+    }
+
+    fn project_and_sort(
+        &mut self,
+        plan: LogicalPlan,
+        items: Vec<Item>,
+        order: Vec<SortKey>,
+        distinct: bool,
+        limit: LimitClause,
+        locks: Vec<LockedTable>,
+    ) -> Result<LogicalPlan> {
+        let plain_order = order.iter().all(|key| key.expr.volatility() < rutile_expr::Volatility::Volatile);
+        let (plan, order, limit) = match self.assigning && !distinct && plain_order {
+            // Variables are assigned row by row in the order and number of the rows that are sent.
+            true => (sorted(plan, order, limit), Vec::new(), LimitClause::default()),
+            false => (plan, order, limit),
+        };
+        let mut exprs = Vec::with_capacity(items.len());
+        let mut outputs = Vec::with_capacity(items.len());
+        let given = plan.schema().clone();
+        let strict = self.ctx.statement.eval.sql_mode.is_strict();
+        for item in items {
+            outputs.push(match (&item.column, &item.expr) {
+                // An outer query's column becomes one of this query's by being selected.
+                (Some(column), Expr::Column { index, field_type, .. }) => {
+                    let id = if given.contains(*index) { *index } else { self.new_id() };
+                    OutputColumn { id, name: item.title, ty: field_type.clone(), ..column.clone() }
+                }
+                (None, Expr::Column { index, field_type, .. }) if given.contains(*index) => {
+                    OutputColumn::computed(*index, item.title, field_type.clone())
+                }
+                (_, expr) => OutputColumn::computed(self.new_id(), item.title, shown_type(expr, strict)),
+            });
+            exprs.push(item.expr);
+        }
+        let shown = outputs.len();
+        let mut keys = Vec::with_capacity(order.len());
+        for (number, mut key) in order.into_iter().enumerate() {
+            // A constant orders nothing.
+            if key.expr.is_constant() {
+                continue;
+            }
+            let place = match exprs.iter().position(|expr| same_expr(expr, &key.expr)) {
+                Some(place) => place,
+                None if distinct
+                    && self.orders_distinct(&mut key, number + 1, &plan, &exprs[..shown], &outputs)? =>
+                {
+                    keys.push(key);
+                    continue;
+                }
+                None => {
+                    outputs.push(match &key.expr {
+                        Expr::Column { index, field_type, .. } if given.contains(*index) => {
+                            OutputColumn::computed(*index, "", field_type.clone())
+                        }
+                        expr => OutputColumn::computed(self.new_id(), "", expr.field_type().clone()),
+                    });
+                    exprs.push(key.expr);
+                    exprs.len() - 1
+                }
+            };
+            keys.push(SortKey { expr: column_expr(&outputs[place]), desc: key.desc });
+        }
+        let below = plan.schema();
+        for column in locks.iter().filter_map(|lock| Some(&below.columns[below.position(lock.key)?])) {
+            exprs.push(column_expr(column));
+            outputs.push(column.clone());
+        }
+        let mut plan =
+            LogicalPlan::Project { input: Box::new(plan), exprs, schema: Schema::new(outputs.clone()) };
+        if distinct {
+            plan = match outputs.split_at(shown) {
+                (_, []) => LogicalPlan::Distinct { input: Box::new(plan) },
+                (shown, others) => super::distinct::first_of_each(plan, shown, others),
+            };
+        }
+        if !keys.is_empty() {
+            plan = LogicalPlan::Sort { input: Box::new(plan), keys };
+        }
+        plan = locking::locked(plan, limit, locks);
+        if outputs.len() > shown {
+            outputs.truncate(shown);
+            let exprs = outputs.iter().map(column_expr).collect();
+            plan = LogicalPlan::Project { input: Box::new(plan), exprs, schema: Schema::new(outputs) };
+        }
+        Ok(plan)
+    }
+
+    /// Puts an Aggregate below the clauses that see groups, and checks that they see nothing else.
+    #[allow(clippy::too_many_arguments)]
+    fn aggregate(
+        &mut self,
+        plan: LogicalPlan,
+        group: Vec<Expr>,
+        aggregates: Aggregates,
+        windows: &mut Windows,
+        items: &mut [Item],
+        having: &mut [Expr],
+        order: &mut [SortKey],
+        applies: &mut [super::subquery::PendingApply],
+    ) -> Result<LogicalPlan> {
+        let mut outputs = Vec::with_capacity(group.len());
+        for expr in &group {
+            outputs.push(match expr {
+                Expr::Column { index, name, field_type } if plan.schema().contains(*index) => {
+                    OutputColumn::computed(*index, &**name, field_type.clone())
+                }
+                expr => self.output("", expr.field_type().clone()),
+            });
+        }
+        let replace = |expr: &mut Expr| crate::plan::exprs::replace(expr, &group, &outputs);
+        items.iter_mut().for_each(|item| replace(&mut item.expr));
+        having.iter_mut().for_each(replace);
+        order.iter_mut().for_each(|key| replace(&mut key.expr));
+        windows.exprs_mut().for_each(replace);
+        for apply in &mut *applies {
+            crate::plan::exprs::for_all_exprs_mut(&mut apply.plan, &mut |expr| replace(expr));
+        }
+
+        let strict = self.ctx.statement.eval.sql_mode.contains(SqlMode::ONLY_FULL_GROUP_BY);
+        let determined = strict.then(|| self.determined_columns(&plan, &group));
+        let input = plan.schema().clone();
+        let mut calls = aggregates.calls;
+        let mut any_row = |expr: &Expr, number: usize, list: &str| -> Result<()> {
+            for id in expr.columns() {
+                let known =
+                    outputs.iter().any(|c| c.id == id) || calls.iter().any(|call| call.output.id == id);
+                let Some(place) = input.position(id).filter(|_| !known) else { continue };
+                let column = &input.columns[place];
+                if determined.as_ref().is_some_and(|ids| !ids.contains(&id))
+                    && !aggregates.any_value.contains(&id)
+                {
+                    // By the name that it has in the FROM clause.
+                    let named = aggregates.scope.columns.iter().find(|named| named.column.id == id);
+                    let column = named.map_or(column, |named| &named.column);
+                    return Err(not_grouped(column, number, list, aggregates.has_group_by));
+                }
+                let args = vec![column_expr(column)];
+                calls.push(AggregateCall::new("first_row", args, column.clone()));
+            }
+            Ok(())
+        };
+        for (i, item) in items.iter().enumerate() {
+            any_row(&item.expr, i + 1, "SELECT list")?;
+            windows
+                .read_by(&item.expr)
+                .into_iter()
+                .try_for_each(|expr| any_row(expr, i + 1, "SELECT list"))?;
+        }
+        for (i, expr) in having.iter().enumerate() {
+            any_row(expr, i + 1, "HAVING clause")?;
+        }
+        for (i, key) in order.iter().enumerate() {
+            any_row(&key.expr, i + 1, "ORDER BY clause")?;
+            windows
+                .read_by(&key.expr)
+                .into_iter()
+                .try_for_each(|expr| any_row(expr, i + 1, "ORDER BY clause"))?;
+        }
+        for window in &windows.used {
+            let clause = format!("PARTITION BY or ORDER BY clause of window '{}'", window.name);
+            window.keys().enumerate().try_for_each(|(i, key)| any_row(key, i + 1, &clause))?;
+        }
+        for apply in &*applies {
+            let reads = |expr: &Expr| expr.columns().contains(&apply.output.id);
+            let item = items.iter().position(|item| reads(&item.expr));
+            let (place, list) = match (item, order.iter().position(|key| reads(&key.expr))) {
+                (None, Some(place)) => (place, "ORDER BY clause"),
+                (place, _) => (place.unwrap_or(0), "SELECT list"),
+            };
+            for column in crate::plan::exprs::free_columns(&apply.plan) {
+                any_row(&column, place + 1, list)?;
+            }
+        }
+        outputs.extend(calls.iter().map(|call| call.output.clone()));
+        Ok(LogicalPlan::Aggregate(crate::plan::logical::Aggregate {
+            input: Box::new(plan),
+            group,
+            calls,
+            schema: Schema::new(outputs),
+        }))
+    }
+}
+
+/// The item a name behind the select list stands for: by its title, or as the same column. An expression's alias comes before columns.
+pub(crate) fn find_item<'i>(
+    items: &'i [Item],
+    name: &ast::ColumnName,
+    clause: Clause,
+) -> Result<Option<&'i Item>> {
+    let mut found: Option<&Item> = None;
+    for item in items {
+        let by_title =
+            name.table.is_none() && same(&item.title, &name.name) && (item.aliased || item.column.is_some());
+        let by_column = !by_title
+            && !item.aliased
+            && item.column.as_ref().is_some_and(|column| {
+                same(&column.name, &name.name)
+                    && name.table.as_ref().is_none_or(|table| same(table, &column.table))
+                    && name.schema.as_ref().is_none_or(|schema| same(schema, &column.db))
+            });
+        if !by_title && !by_column {
+            continue;
+        }
+        if item.column.is_none() {
+            return Ok(Some(item));
+        }
+        match found {
+            Some(other) if !same_expr(&other.expr, &item.expr) => {
+                return Err(Error::AmbiguousColumn {
+                    column: name.to_string(),
+                    clause: clause.name().to_owned(),
+                });
+            }
+            _ => found = Some(item),
+        }
+    }
+    Ok(found)
+}
+
+fn plain_column(expr: &Expr) -> Option<usize> {
+    match expr {
+        Expr::Column { index, .. } => Some(*index),
+        _ => None,
+    }
+}
+
+fn not_grouped(column: &OutputColumn, number: usize, list: &str, has_group_by: bool) -> Error {
+    let mut name = column.name.clone();
+    for prefix in [&column.table, &column.db] {
+        if !prefix.is_empty() {
+            name = format!("{prefix}.{name}");
+        }
+    }
+    let clause = list.to_owned();
+    if has_group_by {
+        Error::WrongFieldWithGroup { number, clause, column: name }
+    } else {
+        Error::MixOfGroupFuncAndFields { number, clause, column: name }
+    }
+}
+
+/// Whether a block assigns user variables.
+fn assigns_variables(select: &ast::Select, order_by: &[ast::OrderItem]) -> bool {
+    let in_items = select.items.iter().any(|item| match item {
+        ast::SelectItem::Expr { expr, .. } => expr.assigns(),
+        ast::SelectItem::Wildcard | ast::SelectItem::TableWildcard(_) => false,
+    });
+    in_items
+        || select.where_.as_ref().is_some_and(ast::Expr::assigns)
+        || order_by.iter().any(|key| key.expr.assigns())
+}
+
+/// Rows in an order, and so many of them.
+fn sorted(plan: LogicalPlan, mut keys: Vec<SortKey>, limit: LimitClause) -> LogicalPlan {
+    keys.retain(|key| !key.expr.is_constant());
+    let plan = match keys.is_empty() {
+        true => plan,
+        false => LogicalPlan::Sort { input: Box::new(plan), keys },
+    };
+    limited(plan, limit)
+}

@@ -1,0 +1,355 @@
+//! Subqueries in expressions.
+//!
+//! Each is bound once, and outer columns in it stay columns. One that refers to nothing outside runs once before the statement and
+//! becomes a parameter; the others become the value of an [`Apply`] below the expression, of which the optimizer makes a join where
+//! it can. `IN` asks whether there is an equal row; where it matters whether there might be one, `x op ANY (…)` is answered by the
+//! least and the greatest value, or by counting the comparisons' outcomes, which keeps SQL's three values.
+
+use rutile_expr::{Expr, Volatility};
+
+use crate::binder::{Binder, ExprScope, Purpose, column_expr, filtered};
+use crate::plan::exprs::{count_nodes, free_columns, is_volatile};
+use crate::plan::logical::{Aggregate, Apply, LogicalPlan, LogicalSubquery};
+use crate::plan::schema::{OutputColumn, Schema};
+use crate::plan::{ApplyKind, SubqueryKind};
+use rutile_error::{Error, Result};
+use rutile_parser::ast;
+use rutile_parser::ast::BinaryOp;
+
+/// Nodes of a subquery of which several things are asked, each of a copy. What is larger answers all of them in one pass.
+const COPIED_NODES_MAX: usize = 40;
+
+/// A subquery to run per row of the clause's input; expressions refer to `output`.
+#[derive(Debug, Clone)]
+pub(crate) struct PendingApply {
+    pub plan: LogicalPlan,
+    pub kind: SubqueryKind,
+    pub output: OutputColumn,
+}
+
+impl Binder<'_> {
+    /// `(SELECT …)` as a value.
+    pub(crate) fn bind_scalar_subquery(
+        &mut self,
+        query: &ast::Query,
+        names: &mut ExprScope<'_>,
+    ) -> Result<Expr> {
+        let plan = self.bind_inner(query, names)?;
+        if plan.schema().len() != 1 {
+            return Err(Error::OperandColumns { columns: 1 });
+        }
+        Ok(self.value_of(plan, SubqueryKind::Scalar, names))
+    }
+
+    /// `(SELECT a, b …)` as a row: one value per column.
+    pub(crate) fn bind_row_subquery(
+        &mut self,
+        query: &ast::Query,
+        names: &mut ExprScope<'_>,
+    ) -> Result<Vec<Expr>> {
+        let plan = self.bind_inner(query, names)?;
+        let columns = plan.schema().columns.clone();
+        if count_nodes(&plan) * columns.len() > COPIED_NODES_MAX * 16 {
+            return Err(Error::not_supported("a row of values from a subquery of this size"));
+        }
+        let mut values = Vec::with_capacity(columns.len());
+        for column in columns {
+            let exprs = vec![column_expr(&column)];
+            let one = LogicalPlan::Project {
+                input: Box::new(plan.clone()),
+                exprs,
+                schema: Schema::new(vec![column]),
+            };
+            values.push(self.value_of(one, SubqueryKind::Scalar, names));
+        }
+        Ok(values)
+    }
+
+    /// `EXISTS (…)` as a value.
+    pub(crate) fn bind_exists(&mut self, query: &ast::Query, names: &mut ExprScope<'_>) -> Result<Expr> {
+        let plan = self.bind_inner(query, names)?;
+        Ok(self.value_of(plan, SubqueryKind::Exists, names))
+    }
+
+    /// A condition: it lets pass what is neither 0 nor NULL, so that `IN` need not tell these apart.
+    pub(crate) fn bind_condition(&mut self, expr: &ast::Expr, names: &mut ExprScope<'_>) -> Result<Expr> {
+        match expr {
+            ast::Expr::InSubquery { expr, query, negated } => self.in_condition(expr, query, *negated, names),
+            ast::Expr::Quantified { left, op: BinaryOp::Eq, all: false, query } => {
+                self.in_condition(left, query, false, names)
+            }
+            ast::Expr::Quantified { left, op: BinaryOp::Ne, all: true, query } => {
+                self.in_condition(left, query, true, names)
+            }
+            ast::Expr::Unary { op: ast::UnaryOp::Not, expr: inner } => match &**inner {
+                ast::Expr::InSubquery { expr, query, negated } => {
+                    self.in_condition(expr, query, !negated, names)
+                }
+                _ => self.bind_truth(expr, names),
+            },
+            _ => self.bind_truth(expr, names),
+        }
+    }
+
+    /// `left IN (SELECT …)`: there is a row that is equal. `NOT IN`: there is none that is equal or, for a NULL, might be.
+    fn in_condition(
+        &mut self,
+        left: &ast::Expr,
+        query: &ast::Query,
+        negated: bool,
+        names: &mut ExprScope<'_>,
+    ) -> Result<Expr> {
+        let left = self.bind_row(left, names)?;
+        let plan = self.bind_inner(query, names)?;
+        let right: Vec<Expr> = plan.schema().columns.iter().map(column_expr).collect();
+        let volatile = is_volatile(&plan) || left.iter().any(|l| l.volatility() == Volatility::Volatile);
+        if left.len() != right.len() || volatile || is_single_row(&plan) {
+            return self.quantified(left, if negated { "<>" } else { "=" }, negated, plan, names);
+        }
+        let nullable = left.iter().chain(&right).any(|value| !value.field_type().not_null);
+        let conditions = if negated && nullable {
+            let equal = self.outcome(&left, &right, "=")?;
+            let differs = self.call("is_false", vec![equal])?;
+            vec![self.call("not", vec![differs])?]
+        } else {
+            let pairs = left.into_iter().zip(right);
+            pairs.map(|(l, r)| self.call("=", vec![l, r])).collect::<Result<_>>()?
+        };
+        let found = self.value_of(filtered(plan, conditions), SubqueryKind::Exists, names);
+        if negated { self.call("not", vec![found]) } else { Ok(found) }
+    }
+
+    /// `left op ANY|ALL (SELECT …)` as a value; `IN` is `= ANY`, `NOT IN` is `<> ALL`.
+    pub(crate) fn bind_quantified(
+        &mut self,
+        left: &ast::Expr,
+        op: &'static str,
+        all: bool,
+        query: &ast::Query,
+        names: &mut ExprScope<'_>,
+    ) -> Result<Expr> {
+        let left = self.bind_row(left, names)?;
+        let plan = self.bind_inner(query, names)?;
+        self.quantified(left, op, all, plan, names)
+    }
+
+    fn quantified(
+        &mut self,
+        left: Vec<Expr>,
+        op: &'static str,
+        all: bool,
+        plan: LogicalPlan,
+        names: &mut ExprScope<'_>,
+    ) -> Result<Expr> {
+        let right: Vec<Expr> = plan.schema().columns.iter().map(column_expr).collect();
+        if left.len() != right.len() {
+            return Err(Error::OperandColumns { columns: left.len() });
+        }
+        let by_equality = matches!((op, all), ("=", false) | ("<>", true));
+        if left.len() > 1 && !by_equality {
+            return Err(Error::OperandColumns { columns: 1 });
+        }
+        if let ([left], [_]) = (left.as_slice(), right.as_slice())
+            && is_single_row(&plan)
+        {
+            let value = self.value_of(plan, SubqueryKind::Scalar, names);
+            return self.call(op, vec![left.clone(), value]);
+        }
+        let volatile = is_volatile(&plan) || left.iter().any(|l| l.volatility() == Volatility::Volatile);
+        let copied = !volatile && count_nodes(&plan) <= COPIED_NODES_MAX;
+        match (left.as_slice(), right.as_slice()) {
+            ([left], [right]) if copied && by_equality => self.in_value(left, right, plan, all, names),
+            ([left], [right]) if copied && ordered_alike(left, right) => {
+                self.compare_extremes(left, right, plan, op, all, names)
+            }
+            _ => {
+                let outcome = self.outcome(&left, &right, op)?;
+                let plan = self.count_outcomes(plan, outcome, all)?;
+                Ok(self.value_of(plan, SubqueryKind::Scalar, names))
+            }
+        }
+    }
+
+    /// `left op right`, rows being equal when all their values are.
+    fn outcome(&mut self, left: &[Expr], right: &[Expr], op: &'static str) -> Result<Expr> {
+        let mut matches: Option<Expr> = None;
+        for (l, r) in left.iter().zip(right) {
+            let pair = vec![l.clone(), r.clone()];
+            let one = self.call(if op == "<>" { "=" } else { op }, pair)?;
+            matches = Some(match matches {
+                None => one,
+                Some(before) => self.call("and", vec![before, one])?,
+            });
+        }
+        let outcome = matches.ok_or_else(|| Error::internal("a subquery without columns"))?;
+        if op == "<>" { self.call("not", vec![outcome]) } else { Ok(outcome) }
+    }
+
+    /// `left IN (plan)` as a value: 1 with an equal row; else NULL when a NULL could be equal; else 0. Each question is an EXISTS.
+    fn in_value(
+        &mut self,
+        left: &Expr,
+        right: &Expr,
+        plan: LogicalPlan,
+        negated: bool,
+        names: &mut ExprScope<'_>,
+    ) -> Result<Expr> {
+        let equal = self.call("=", vec![left.clone(), right.clone()])?;
+        let found = self.value_of(filtered(plan.clone(), vec![equal]), SubqueryKind::Exists, names);
+        let mut whens = vec![(found, Expr::bool(!negated))];
+        if !right.field_type().not_null {
+            let is_null = self.call("is_null", vec![right.clone()])?;
+            let unknown = self.value_of(filtered(plan.clone(), vec![is_null]), SubqueryKind::Exists, names);
+            whens.push((unknown, Expr::null()));
+        }
+        if !left.field_type().not_null {
+            let any = self.value_of(plan, SubqueryKind::Exists, names);
+            let is_null = self.call("is_null", vec![left.clone()])?;
+            whens.push((self.call("and", vec![is_null, any])?, Expr::null()));
+        }
+        self.truth(whens, Some(Expr::bool(negated)))
+    }
+
+    /// `left op ANY|ALL (plan)` for an order or `= ALL`, `<> ANY`: by the least and the greatest value, whether there is a NULL,
+    /// and whether there is anything.
+    fn compare_extremes(
+        &mut self,
+        left: &Expr,
+        right: &Expr,
+        plan: LogicalPlan,
+        op: &'static str,
+        all: bool,
+        names: &mut ExprScope<'_>,
+    ) -> Result<Expr> {
+        let extremes: &[&str] = match (op, all) {
+            ("<" | "<=", true) | (">" | ">=", false) => &["min"],
+            ("<" | "<=", false) | (">" | ">=", true) => &["max"],
+            _ => &["min", "max"],
+        };
+        let mut outcome: Option<Expr> = None;
+        let mut extreme = Expr::null();
+        for name in extremes {
+            let call = self.simple_aggregate(name, vec![right.clone()])?;
+            let schema = Schema::new(vec![call.output.clone()]);
+            let (input, group) = (Box::new(plan.clone()), Vec::new());
+            let aggregate = LogicalPlan::Aggregate(Aggregate { input, group, calls: vec![call], schema });
+            extreme = self.value_of(aggregate, SubqueryKind::Scalar, names);
+            let one = self.call(op, vec![left.clone(), extreme.clone()])?;
+            outcome = Some(match outcome {
+                None => one,
+                Some(before) => self.call(if all { "and" } else { "or" }, vec![before, one])?,
+            });
+        }
+        let outcome = outcome.ok_or_else(|| Error::internal("no extreme to compare with"))?;
+        let decides = self.call(if all { "is_false" } else { "is_true" }, vec![outcome.clone()])?;
+        let mut whens = vec![(decides, Expr::bool(!all))];
+        if !right.field_type().not_null {
+            let is_null = self.call("is_null", vec![right.clone()])?;
+            let unknown = self.value_of(filtered(plan, vec![is_null]), SubqueryKind::Exists, names);
+            whens.push((unknown, Expr::null()));
+        }
+        // No value at all.
+        whens.push((self.call("is_null", vec![extreme])?, Expr::bool(all)));
+        self.truth(whens, Some(outcome))
+    }
+
+    /// A CASE that tells whether something is true: of the values TRUE, FALSE and NULL.
+    fn truth(&self, whens: Vec<(Expr, Expr)>, otherwise: Option<Expr>) -> Result<Expr> {
+        let mut value = self.case(whens, otherwise)?;
+        if let Expr::Call(call) = &mut value {
+            call.field_type.boolean = true;
+        }
+        Ok(value)
+    }
+
+    /// One row: whether the outcome is true for any (all) rows of the plan; NULL when only unknown ones could decide.
+    fn count_outcomes(&mut self, plan: LogicalPlan, outcome: Expr, all: bool) -> Result<LogicalPlan> {
+        let truth = if all { self.call("not", vec![outcome])? } else { outcome };
+        let known = self.simple_aggregate("count", vec![truth.clone()])?;
+        let decisive = self.simple_aggregate("max", vec![truth])?;
+        let total = self.simple_aggregate("count", Vec::new())?;
+        let (known_column, decisive_column, total_column) =
+            (column_expr(&known.output), column_expr(&decisive.output), column_expr(&total.output));
+        let schema = Schema::new(vec![known.output.clone(), decisive.output.clone(), total.output.clone()]);
+        let counted = LogicalPlan::Aggregate(Aggregate {
+            input: Box::new(plan),
+            group: Vec::new(),
+            calls: vec![known, decisive, total],
+            schema,
+        });
+        let decided = self.call("=", vec![decisive_column, Expr::int(1)])?;
+        let unknown = self.call("<", vec![known_column, total_column])?;
+        let value =
+            self.truth(vec![(decided, Expr::bool(!all)), (unknown, Expr::null())], Some(Expr::bool(all)))?;
+        let output = self.output("", value.field_type().clone());
+        Ok(LogicalPlan::Project {
+            input: Box::new(counted),
+            exprs: vec![value],
+            schema: Schema::new(vec![output]),
+        })
+    }
+
+    fn bind_inner(&mut self, query: &ast::Query, names: &mut ExprScope<'_>) -> Result<LogicalPlan> {
+        let purpose = std::mem::replace(&mut self.purpose, Purpose::Read);
+        let collects = names.aggregates.is_some() && !names.in_aggregate;
+        let outside = names.chain.aggregates.replace(collects.then(Vec::new));
+        let plan = self.bind_query(query, Some(names.chain));
+        let found = names.chain.aggregates.replace(outside);
+        if let Some(aggregates) = &mut names.aggregates {
+            aggregates.calls.extend(found.into_iter().flatten());
+        }
+        self.purpose = purpose;
+        plan
+    }
+
+    /// The value of a subquery: a parameter when it is the same for all rows, else a column an Apply computes.
+    fn value_of(&mut self, plan: LogicalPlan, kind: SubqueryKind, names: &mut ExprScope<'_>) -> Expr {
+        let ty = match kind {
+            SubqueryKind::Exists => rutile_expr::types::FieldType::boolean().with_not_null(true),
+            SubqueryKind::Scalar => plan.schema().columns[0].ty.clone().with_not_null(false),
+        };
+        if free_columns(&plan).is_empty() && (names.once || !is_volatile(&plan)) {
+            let slot = self.new_slot();
+            self.subqueries.push(LogicalSubquery { kind, plan, slot });
+            return Expr::Param { index: slot, field_type: ty };
+        }
+        let output = self.output("", ty);
+        let expr = column_expr(&output);
+        names.applies.push(PendingApply { plan, kind, output });
+        expr
+    }
+
+    /// Puts an Apply on a plan.
+    pub(crate) fn apply(&mut self, plan: LogicalPlan, pending: PendingApply) -> Result<LogicalPlan> {
+        let PendingApply { plan: inner, kind, output } = pending;
+        let columns = plan.schema().columns.iter().cloned().chain([output]).collect();
+        let (outer, inner) = (Box::new(plan), Box::new(inner));
+        let schema = Schema::new(columns);
+        let kind = ApplyKind::Value(kind);
+        Ok(LogicalPlan::Apply(Apply { outer, inner, kind, bindings: Vec::new(), schema }))
+    }
+}
+
+/// Whether a plan gives exactly one row: an aggregate of all rows, without HAVING.
+fn is_single_row(plan: &LogicalPlan) -> bool {
+    match plan {
+        LogicalPlan::Project { input, .. } => is_single_row(input),
+        LogicalPlan::Aggregate(aggregate) => aggregate.group.is_empty(),
+        _ => false,
+    }
+}
+
+/// Whether the greatest of some values decides a comparison with all of them: both are ordered the same way.
+fn ordered_alike(left: &Expr, right: &Expr) -> bool {
+    use rutile_expr::types::field_type::Family;
+    let (l, r) = (left.field_type(), right.field_type());
+    match (l.family(), r.family()) {
+        (Family::Int | Family::Decimal, Family::Int | Family::Decimal) => true,
+        (Family::Double, Family::Int | Family::Decimal | Family::Double)
+        | (Family::Int | Family::Decimal, Family::Double)
+        | (Family::Time, Family::Time)
+        | (Family::Duration, Family::Duration) => true,
+        (Family::String, Family::String) => l.collation == r.collation,
+        _ => false,
+    }
+}

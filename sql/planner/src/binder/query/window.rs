@@ -1,0 +1,451 @@
+//! Windows and the functions over them.
+//!
+//! Each function of a query block goes to the window that it names or brings along; windows with the same partitions and order are
+//! one. Their nodes stand above grouping and HAVING, below DISTINCT and ORDER BY ([`Binder::over_windows`]).
+
+use std::sync::Arc;
+
+use rutile_expr::types::Datum;
+use rutile_expr::window::{Bound, Frame, WindowCall as FunctionCall};
+use rutile_expr::{Expr, Volatility, window};
+
+use super::ordinal;
+use crate::binder::scope::{Clause, ScopeChain, same};
+use crate::binder::{Binder, ExprScope, column_expr};
+use crate::plan::exprs::same_expr;
+use crate::plan::logical::{LogicalPlan, SortKey, Window, WindowCall};
+use crate::plan::schema::{ColumnId, OutputColumn, Schema};
+use rutile_error::{Error, Result};
+use rutile_parser::ast;
+use rutile_parser::ast::{FrameBound, FrameUnit};
+
+const UNNAMED: &str = "<unnamed window>";
+
+/// The windows of a query block.
+#[derive(Debug, Default)]
+pub(crate) struct Windows {
+    /// Those of its WINDOW clause.
+    named: Arc<[(ast::Ident, ast::Window)]>,
+    /// Those with functions.
+    pub used: Vec<UsedWindow>,
+}
+
+/// A window with its functions.
+#[derive(Debug)]
+pub(crate) struct UsedWindow {
+    pub name: String,
+    /// Windows are gone through in the order of the WINDOW clause, then in that of their functions: the last one's order shows.
+    place: usize,
+    pub partition_by: Vec<Expr>,
+    pub order_by: Vec<SortKey>,
+    pub calls: Vec<WindowCall>,
+}
+
+/// A window with all that it has from others.
+#[derive(Clone, Copy)]
+struct Spec<'a> {
+    partition_by: &'a [ast::Expr],
+    order_by: &'a [ast::OrderItem],
+    frame: Option<&'a ast::Frame>,
+}
+
+impl Windows {
+    /// Takes up a WINDOW clause.
+    pub fn new(named: &Arc<[(ast::Ident, ast::Window)]>) -> Result<Windows> {
+        let windows = Windows { named: Arc::clone(named), used: Vec::new() };
+        for (at, (name, window)) in named.iter().enumerate() {
+            if named[..at].iter().any(|(other, _)| same(other, name)) {
+                return Err(Error::DuplicateWindow { window: name.clone() });
+            }
+            windows.spec(name, window, 0)?;
+        }
+        Ok(windows)
+    }
+
+    fn find(&self, name: &str) -> Result<(usize, &ast::Window)> {
+        let at = self.named.iter().position(|(known, _)| same(known, name));
+        let at = at.ok_or_else(|| Error::NoSuchWindow { window: name.to_owned() })?;
+        Ok((at, &self.named[at].1))
+    }
+
+    fn spec<'a>(&'a self, name: &str, window: &'a ast::Window, depth: usize) -> Result<Spec<'a>> {
+        let ast::Window { base, partition_by, order_by, frame } = window;
+        let own = Spec { partition_by, order_by, frame: frame.as_ref() };
+        let Some(base) = base else { return Ok(own) };
+        if depth > self.named.len() {
+            return Err(Error::CircularWindows);
+        }
+        let inherited = self.spec(base, self.find(base)?.1, depth + 1)?;
+        if !partition_by.is_empty() {
+            return Err(Error::WindowPartitionsAgain);
+        }
+        if inherited.frame.is_some() {
+            return Err(Error::WindowHasFrame { window: base.clone() });
+        }
+        match (order_by.is_empty(), inherited.order_by.is_empty()) {
+            (true, _) => Ok(Spec { frame: own.frame, ..inherited }),
+            (false, true) => Ok(Spec { partition_by: inherited.partition_by, ..own }),
+            (false, false) => Err(Error::WindowOrdersAgain { window: name.to_owned(), base: base.clone() }),
+        }
+    }
+
+    /// Whether a column is the answer of a window function.
+    pub fn computes(&self, id: ColumnId) -> bool {
+        self.calls().any(|call| call.output.id == id)
+    }
+
+    fn calls(&self) -> impl Iterator<Item = &WindowCall> {
+        self.used.iter().flat_map(|window| &window.calls)
+    }
+
+    /// Every expression in them, to change them.
+    pub fn exprs_mut(&mut self) -> impl Iterator<Item = &mut Expr> {
+        self.used.iter_mut().flat_map(|window| {
+            let order_by = window.order_by.iter_mut().map(|key| &mut key.expr);
+            let calls = window.calls.iter_mut().flat_map(|call| call.function.exprs_mut());
+            window.partition_by.iter_mut().chain(order_by).chain(calls)
+        })
+    }
+
+    /// What the functions in an expression read.
+    pub fn read_by(&self, expr: &Expr) -> Vec<&Expr> {
+        let columns = expr.columns();
+        let calls = self.calls().filter(|call| columns.contains(&call.output.id));
+        calls.flat_map(|call| &call.function.args).collect()
+    }
+}
+
+impl UsedWindow {
+    /// Its keys, as errors number them.
+    pub fn keys(&self) -> impl Iterator<Item = &Expr> {
+        self.partition_by.iter().chain(self.order_by.iter().map(|key| &key.expr))
+    }
+}
+
+impl Binder<'_> {
+    /// Binds a function with OVER; the expression is its output column.
+    pub(crate) fn bind_window_function(
+        &mut self,
+        function: &ast::Function,
+        over: &ast::Over,
+        names: &mut ExprScope<'_>,
+    ) -> Result<Expr> {
+        let name = function.name.to_ascii_lowercase();
+        let allowed = matches!(names.clause, Clause::FieldList | Clause::OrderBy);
+        if !allowed || names.in_aggregate || names.in_window || names.aggregates.is_none() {
+            return Err(Error::MisplacedWindowFunction { function: name });
+        }
+        if name == "group_concat" {
+            return Err(Error::not_supported("group_concat as window function"));
+        }
+        if function.distinct && !matches!(name.as_str(), "min" | "max" | "bit_and" | "bit_or") {
+            return Err(Error::not_supported("<window function>(DISTINCT ..)"));
+        }
+        names.in_window = true;
+        let args = function.args.iter().map(|arg| self.bind_expr(arg, names)).collect::<Result<Vec<_>>>();
+        names.in_window = false;
+        let args = args?;
+        check_number(&name, &args)?;
+        let (mut window, frame) = self.bind_over(over, names)?;
+        let call = FunctionCall { name, args, frame };
+        let used = names.aggregates.iter().flat_map(|aggregates| &aggregates.windows.used);
+        let same = used.filter(|other| is_same_window(other, &window)).flat_map(|other| &other.calls);
+        if let Some(known) = same.into_iter().find(|other| is_same_call(&other.function, &call)) {
+            return Ok(column_expr(&known.output));
+        }
+        let ty = window::resolve(&self.ctx.statement.eval, call.clone())?.field_type;
+        let output = self.output("", ty);
+        let expr = column_expr(&output);
+        self.windowed.insert(output.id);
+        let call = WindowCall { function: call, output };
+        let Some(aggregates) = &mut names.aggregates else { return Ok(expr) };
+        let used = &mut aggregates.windows.used;
+        match used.iter_mut().find(|other| is_same_window(other, &window)) {
+            Some(other) => {
+                other.place = other.place.min(window.place);
+                other.calls.push(call);
+            }
+            None => {
+                window.calls.push(call);
+                used.push(window);
+            }
+        }
+        Ok(expr)
+    }
+
+    /// Looks at the windows that no function uses.
+    pub(crate) fn bind_unused_windows(
+        &mut self,
+        windows: &[(ast::Ident, ast::Window)],
+        names: &mut ExprScope<'_>,
+    ) -> Result<()> {
+        windows
+            .iter()
+            .try_for_each(|(name, _)| self.bind_over(&ast::Over::Name(name.clone()), names).map(|_| ()))
+    }
+
+    /// A plan's rows, each with its number among those that are equal to it.
+    pub(crate) fn count_equal(&mut self, plan: LogicalPlan) -> Result<LogicalPlan> {
+        let frame =
+            Frame { range: false, start: Bound::Unbounded, end: Bound::Unbounded, window: UNNAMED.into() };
+        let function = FunctionCall { name: "row_number".to_owned(), args: Vec::new(), frame };
+        let ty = window::resolve(&self.ctx.statement.eval, function.clone())?.field_type;
+        let calls = vec![WindowCall { function, output: self.output("", ty) }];
+        let partition_by = plan.schema().columns.iter().map(column_expr).collect();
+        let schema = plan.schema().clone();
+        let window = Window {
+            input: Box::new(LogicalPlan::dual()),
+            partition_by,
+            order_by: Vec::new(),
+            calls,
+            schema,
+        };
+        Ok(LogicalPlan::Window(window.over(plan)))
+    }
+
+    fn bind_over(&mut self, over: &ast::Over, names: &mut ExprScope<'_>) -> Result<(UsedWindow, Frame)> {
+        let chain = names.chain;
+        let Some(aggregates) = &mut names.aggregates else {
+            return Err(Error::internal("a window outside of a query block"));
+        };
+        let named = Arc::clone(&aggregates.windows.named);
+        let windows = Windows { named, used: Vec::new() };
+        let (name, place, spec) = match over {
+            ast::Over::Name(name) => {
+                let (place, window) = windows.find(name)?;
+                (name.as_str(), place, windows.spec(name, window, 0)?)
+            }
+            ast::Over::Window(window) => (
+                UNNAMED,
+                windows.named.len() + aggregates.windows.used.len(),
+                windows.spec(UNNAMED, window, 0)?,
+            ),
+        };
+        let mut applies = Vec::new();
+        let mut bind = |expr: &ast::Expr, clause: Clause| -> Result<Expr> {
+            if ordinal(expr).is_some() {
+                return Err(Error::WindowByPosition { window: name.to_owned() });
+            }
+            let mut within = ExprScope::new(chain, clause).with_aggregates(aggregates);
+            let bound = self.bind_expr(expr, &mut within).map_err(|error| match error {
+                Error::MisplacedWindowFunction { .. } => {
+                    Error::NestedWindowFunction { window: name.to_owned() }
+                }
+                other => other,
+            })?;
+            applies.append(&mut within.applies);
+            refuse_outer(&bound, chain)?;
+            Ok(bound)
+        };
+        let mut partition_by = Vec::with_capacity(spec.partition_by.len());
+        for expr in spec.partition_by {
+            partition_by.push(bind(expr, Clause::WindowPartition)?);
+        }
+        let mut order_by = Vec::with_capacity(spec.order_by.len());
+        for key in spec.order_by {
+            order_by.push(SortKey { expr: bind(&key.expr, Clause::WindowOrder)?, desc: key.desc });
+        }
+        names.applies.append(&mut applies);
+        let frame = self.bind_frame(name, spec.frame, &order_by, names)?;
+        // What is the same for all rows orders nothing.
+        partition_by.retain(|expr| !expr.is_constant());
+        order_by.retain(|key| !key.expr.is_constant());
+        let window = UsedWindow { name: name.to_owned(), place, partition_by, order_by, calls: Vec::new() };
+        Ok((window, frame))
+    }
+
+    /// By default all rows up to the current one and its peers, which without an order are all rows.
+    fn bind_frame(
+        &mut self,
+        name: &str,
+        frame: Option<&ast::Frame>,
+        order_by: &[SortKey],
+        names: &mut ExprScope<'_>,
+    ) -> Result<Frame> {
+        let window = || name.to_owned();
+        let by_peers = frame.is_none_or(|frame| frame.unit == FrameUnit::Range);
+        // Whose peers would be others each time one looks.
+        if by_peers && order_by.first().is_some_and(|key| key.expr.volatility() == Volatility::Volatile) {
+            return Err(Error::RangeFrameOrder { window: window() });
+        }
+        let Some(ast::Frame { unit, start, end }) = frame else {
+            return Ok(Frame {
+                range: true,
+                start: Bound::Unbounded,
+                end: Bound::CurrentRow,
+                window: name.into(),
+            });
+        };
+        match (start, end) {
+            (FrameBound::UnboundedFollowing, _) => return Err(Error::IllegalFrameStart { window: window() }),
+            (_, FrameBound::UnboundedPreceding) => return Err(Error::IllegalFrameEnd { window: window() }),
+            (FrameBound::Following(_), FrameBound::Preceding(_) | FrameBound::CurrentRow)
+            | (FrameBound::CurrentRow, FrameBound::Preceding(_)) => {
+                return Err(Error::IllegalFrame { window: window() });
+            }
+            _ => {}
+        }
+        let mut bound = |bound: &ast::FrameBound| match bound {
+            FrameBound::UnboundedPreceding | FrameBound::UnboundedFollowing => Ok(Bound::Unbounded),
+            FrameBound::CurrentRow => Ok(Bound::CurrentRow),
+            FrameBound::Preceding(by) | FrameBound::Following(by) => {
+                let following = matches!(bound, FrameBound::Following(_));
+                match unit {
+                    FrameUnit::Rows => self.rows_bound(name, by, following, names),
+                    FrameUnit::Range => self.range_bound(name, by, following, order_by, names),
+                }
+            }
+        };
+        let (start, end) = (bound(start)?, bound(end)?);
+        Ok(Frame { range: *unit == FrameUnit::Range, start, end, window: name.into() })
+    }
+
+    fn rows_bound(
+        &mut self,
+        name: &str,
+        by: &ast::Expr,
+        following: bool,
+        names: &mut ExprScope<'_>,
+    ) -> Result<Bound> {
+        if matches!(by, ast::Expr::Interval { .. }) {
+            return Err(Error::IntervalInRows { window: name.to_owned() });
+        }
+        let count = self.bind_expr(by, names)?;
+        if matches!(&count, Expr::Literal { value, .. } if value.as_u64().is_none()) {
+            return Err(Error::IllegalFrame { window: name.to_owned() });
+        }
+        Ok(Bound::Rows { count, following })
+    }
+
+    /// `RANGE n PRECEDING`: as far as the key is not beyond the current row's, less (or plus) n.
+    fn range_bound(
+        &mut self,
+        name: &str,
+        by: &ast::Expr,
+        following: bool,
+        order_by: &[SortKey],
+        names: &mut ExprScope<'_>,
+    ) -> Result<Bound> {
+        let window = || name.to_owned();
+        let [SortKey { expr: key, desc }] = order_by else {
+            return Err(Error::RangeFrameOrder { window: window() });
+        };
+        let ty = key.field_type();
+        if !(ty.is_numeric() || ty.is_temporal()) {
+            return Err(Error::RangeFrameOrder { window: window() });
+        }
+        let grows = following != *desc;
+        let limit = match (by, ty.is_temporal()) {
+            (ast::Expr::Interval { value, unit }, true) => {
+                let amount = self.bind_expr(value, names)?.fold(&self.ctx.statement.eval, false);
+                if matches!(&amount, Expr::Literal { value, .. } if is_negative(value)) {
+                    return Err(Error::IllegalFrame { window: window() });
+                }
+                let unit = crate::binder::expr::unit_expr(*unit);
+                self.call(if grows { "date_add" } else { "date_sub" }, vec![key.clone(), amount, unit])?
+            }
+            (_, true) => return Err(Error::RangeFrameOfTimes { window: window() }),
+            (ast::Expr::Interval { .. }, false) => {
+                return Err(Error::RangeFrameOfNumbers { window: window() });
+            }
+            (by, false) => {
+                let by = self.bind_expr(by, names)?;
+                self.call(if grows { "+" } else { "-" }, vec![key.clone(), by])?
+            }
+        };
+        let common = self.unify(&[key, &limit])?;
+        let (key, limit) = (self.cast(key.clone(), &common)?, self.cast(limit, &common)?);
+        Ok(Bound::Range { key, limit, desc: *desc })
+    }
+
+    /// Puts the windows of a block on a plan, one above the other.
+    pub(crate) fn over_windows(
+        &mut self,
+        mut plan: LogicalPlan,
+        mut windows: Vec<UsedWindow>,
+    ) -> LogicalPlan {
+        windows.sort_by_key(|window| window.place);
+        for window in windows {
+            let UsedWindow { mut partition_by, mut order_by, calls, .. } = window;
+            let keys = partition_by.iter_mut().chain(order_by.iter_mut().map(|key| &mut key.expr));
+            plan = self.with_columns(plan, keys);
+            let (input, schema) = (Box::new(LogicalPlan::dual()), Schema::empty());
+            plan = LogicalPlan::Window(Window { input, partition_by, order_by, calls, schema }.over(plan));
+        }
+        plan
+    }
+
+    /// Makes columns of what is computed: sorted and compared is the same value.
+    fn with_columns<'e>(
+        &mut self,
+        plan: LogicalPlan,
+        keys: impl Iterator<Item = &'e mut Expr>,
+    ) -> LogicalPlan {
+        let mut outputs: Vec<OutputColumn> = plan.schema().columns.clone();
+        let mut exprs: Vec<Expr> = outputs.iter().map(column_expr).collect();
+        let given = exprs.len();
+        for key in keys.filter(|key| !matches!(key, Expr::Column { .. })) {
+            let output = self.output("", key.field_type().clone());
+            exprs.push(std::mem::replace(key, column_expr(&output)));
+            outputs.push(output);
+        }
+        match exprs.len() == given {
+            true => plan,
+            false => LogicalPlan::Project { input: Box::new(plan), exprs, schema: Schema::new(outputs) },
+        }
+    }
+}
+
+fn is_same_window(a: &UsedWindow, b: &UsedWindow) -> bool {
+    a.partition_by.len() == b.partition_by.len()
+        && a.order_by.len() == b.order_by.len()
+        && a.keys().zip(b.keys()).all(|(a, b)| same_expr(a, b))
+        && a.order_by.iter().zip(&b.order_by).all(|(a, b)| a.desc == b.desc)
+}
+
+fn is_same_call(a: &FunctionCall, b: &FunctionCall) -> bool {
+    a.name == b.name
+        && a.frame == b.frame
+        && a.args.len() == b.args.len()
+        && a.args.iter().zip(&b.args).all(|(a, b)| same_expr(a, b))
+}
+
+/// Arguments that are the same for all rows and count from 1.
+fn check_number(name: &str, args: &[Expr]) -> Result<()> {
+    let number = match name {
+        "ntile" => args.first(),
+        "nth_value" => args.get(1),
+        _ => None,
+    };
+    let legal = match number {
+        Some(Expr::Literal { value, .. }) => value.as_u64().is_some_and(|number| number > 0),
+        Some(number) => number.is_constant(),
+        None => true,
+    };
+    if legal { Ok(()) } else { Err(Error::WrongArguments { to: name.to_owned() }) }
+}
+
+fn is_negative(amount: &Datum) -> bool {
+    match amount {
+        Datum::Null => true,
+        Datum::Int(value) => *value < 0,
+        Datum::Double(value) => *value < 0.0,
+        Datum::Decimal(value) => value.is_negative(),
+        other => other.as_str().is_some_and(|text| text.trim_start().starts_with('-')),
+    }
+}
+
+/// A window's keys are of its own query's rows.
+fn refuse_outer(expr: &Expr, chain: &ScopeChain) -> Result<()> {
+    let mut level = chain.outer.as_deref();
+    while let Some(outer) = level {
+        let columns = expr.columns();
+        if let Some(found) = outer.scope.columns.iter().find(|c| columns.contains(&c.column.id)) {
+            let OutputColumn { db, table, name, .. } = &found.column;
+            let parts = [db, table, name].into_iter().filter(|part| !part.is_empty()).cloned();
+            return Err(Error::OuterReferenceInWindow { column: parts.collect::<Vec<_>>().join(".") });
+        }
+        level = outer.outer.as_deref();
+    }
+    Ok(())
+}

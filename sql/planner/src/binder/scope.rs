@@ -1,0 +1,283 @@
+//! What names mean at one place of a query: the columns of its FROM clause, and around it those of the outer queries.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+
+use rutile_expr::Expr;
+
+use crate::plan::OutputColumn;
+use crate::plan::logical::AggregateCall;
+use crate::plan::schema::ColumnId;
+use rutile_error::{Error, Result};
+use rutile_parser::ast::ColumnName;
+
+/// Where in a statement a name stands; MySQL's errors say it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Clause {
+    FieldList,
+    Where,
+    On,
+    GroupBy,
+    Having,
+    OrderBy,
+    WindowPartition,
+    WindowOrder,
+    /// The document of JSON_TABLE.
+    TableFunction,
+    /// LIMIT, DEFAULT expressions, SET of a variable: no columns at all.
+    Values,
+}
+
+impl Clause {
+    /// As in `Unknown column 'x' in 'where clause'`.
+    pub fn name(self) -> &'static str {
+        match self {
+            Clause::FieldList | Clause::Values => "field list",
+            Clause::TableFunction => "a table function argument",
+            Clause::Where => "where clause",
+            Clause::On => "on clause",
+            Clause::GroupBy => "group statement",
+            Clause::Having => "having clause",
+            Clause::OrderBy => "order clause",
+            Clause::WindowPartition => "window partition by",
+            Clause::WindowOrder => "window order by",
+        }
+    }
+}
+
+/// A column in scope.
+#[derive(Debug, Clone)]
+pub struct ScopeColumn {
+    pub column: OutputColumn,
+    /// `*` and `t.*` include it (an invisible column is named only).
+    pub visible: bool,
+    /// `*` skips it: USING or NATURAL has merged it with its namesake of the other side.
+    pub merged_away: bool,
+    /// Its place in its own table, which is its place in `t.*`.
+    pub place: usize,
+}
+
+/// The columns of one FROM clause, in the order of `*`.
+#[derive(Debug, Clone, Default)]
+pub struct Scope {
+    pub columns: Vec<ScopeColumn>,
+    /// Database (empty for derived tables) and alias of each table.
+    pub tables: Vec<(String, String)>,
+}
+
+/// Scopes from the innermost query outwards.
+#[derive(Debug, Clone, Default)]
+pub struct ScopeChain {
+    pub scope: Rc<Scope>,
+    pub outer: Option<Rc<ScopeChain>>,
+    /// Aggregates of this query that stand in its subqueries; `None` where it may have none.
+    pub aggregates: RefCell<Option<Vec<AggregateCall>>>,
+    /// The select list, for subqueries behind it: names, and what is bound of them.
+    pub items: RefCell<Vec<(String, Option<Expr>)>>,
+}
+
+impl Scope {
+    /// Adds a table's columns.
+    pub fn add_table(
+        &mut self,
+        db: &str,
+        alias: &str,
+        columns: impl IntoIterator<Item = (OutputColumn, bool)>,
+    ) -> Result<()> {
+        self.check_unique(db, alias)?;
+        self.tables.push((db.to_owned(), alias.to_owned()));
+        self.columns.extend(columns.into_iter().enumerate().map(|(place, (column, visible))| ScopeColumn {
+            column,
+            visible,
+            merged_away: false,
+            place,
+        }));
+        Ok(())
+    }
+
+    /// The scope of a join: the left columns, then the right ones.
+    pub fn concat(mut self, right: Scope) -> Result<Scope> {
+        for (db, alias) in &right.tables {
+            self.check_unique(db, alias)?;
+        }
+        self.columns.extend(right.columns);
+        self.tables.extend(right.tables);
+        Ok(self)
+    }
+
+    fn check_unique(&self, db: &str, alias: &str) -> Result<()> {
+        let taken = self.tables.iter().any(|(d, a)| same(a, alias) && same(d, db));
+        if taken { Err(Error::NonUniqTable { table: alias.to_owned() }) } else { Ok(()) }
+    }
+
+    /// The column a name stands for here; `None` when there is none.
+    pub fn find(&self, name: &ColumnName, clause: Clause) -> Result<Option<&OutputColumn>> {
+        let mut found: Option<&ScopeColumn> = None;
+        for candidate in &self.columns {
+            if !matches(candidate, name) || (name.table.is_none() && candidate.merged_away) {
+                continue;
+            }
+            if found.is_some() {
+                return Err(Error::AmbiguousColumn {
+                    column: name.to_string(),
+                    clause: clause.name().to_owned(),
+                });
+            }
+            found = Some(candidate);
+        }
+        Ok(found.map(|candidate| &candidate.column))
+    }
+
+    /// Whether a table with this name is here, as `t` or `db.t`.
+    pub fn has_table(&self, schema: Option<&str>, table: &str) -> bool {
+        self.tables
+            .iter()
+            .any(|(db, alias)| same(alias, table) && schema.is_none_or(|schema| same(db, schema)))
+    }
+}
+
+impl ScopeChain {
+    pub fn new(scope: Scope, outer: Option<Rc<ScopeChain>>) -> Self {
+        ScopeChain { scope: Rc::new(scope), outer, aggregates: RefCell::default(), items: RefCell::default() }
+    }
+
+    /// The outer query whose rows an aggregate of these columns is about: the innermost that has one of them, or the next within
+    /// it where an aggregate may stand. `None` is this query itself. One of no column belongs here if it may (`is_free`).
+    pub fn home_of(&self, columns: &[ColumnId], is_free: bool) -> Option<&ScopeChain> {
+        let has = |level: &ScopeChain| level.scope.columns.iter().any(|c| columns.contains(&c.column.id));
+        if has(self) || (columns.is_empty() && is_free) {
+            return None;
+        }
+        let (mut home, mut chain) = (None, self.outer.as_deref());
+        while let Some(level) = chain {
+            if level.aggregates.borrow().is_some() {
+                home = Some(level);
+            }
+            if has(level) || (columns.is_empty() && home.is_some()) {
+                return home;
+            }
+            chain = level.outer.as_deref();
+        }
+        None
+    }
+
+    /// What a name of an outer query's select list stands for.
+    pub fn outer_item(&self, name: &str) -> Result<Option<Expr>> {
+        let mut chain = self.outer.as_deref();
+        while let Some(level) = chain {
+            let items = level.items.borrow();
+            match items.iter().find(|(title, _)| same(title, name)) {
+                Some((_, Some(expr))) => return Ok(Some(expr.clone())),
+                Some((_, None)) => return Err(Error::ForwardReference { name: name.to_owned() }),
+                None => chain = level.outer.as_deref(),
+            }
+        }
+        Ok(None)
+    }
+
+    /// Whether a column comes from the tables of this query or of one around it.
+    pub fn has_column(&self, id: ColumnId) -> bool {
+        self.scope.columns.iter().any(|c| c.column.id == id)
+            || self.outer.as_ref().is_some_and(|outer| outer.has_column(id))
+    }
+
+    /// Whether an outer query may have aggregates here.
+    pub fn is_within_groups(&self) -> bool {
+        let mut chain = self.outer.as_deref();
+        while let Some(level) = chain {
+            if level.aggregates.borrow().is_some() {
+                return true;
+            }
+            chain = level.outer.as_deref();
+        }
+        false
+    }
+
+    /// Looks a name up here, then outwards.
+    pub fn resolve(&self, name: &ColumnName, clause: Clause) -> Result<&OutputColumn> {
+        let mut chain = Some(self);
+        while let Some(level) = chain {
+            if let Some(column) = level.scope.find(name, clause)? {
+                return Ok(column);
+            }
+            chain = level.outer.as_deref();
+        }
+        Err(Error::bad_field(name.to_string(), clause.name()))
+    }
+}
+
+fn matches(candidate: &ScopeColumn, name: &ColumnName) -> bool {
+    let column = &candidate.column;
+    same(&column.name, &name.name)
+        && name.table.as_ref().is_none_or(|table| same(&column.table, table))
+        && name.schema.as_ref().is_none_or(|schema| same(&column.db, schema))
+}
+
+/// Whether two names are the same without regard to case.
+pub fn same(a: &str, b: &str) -> bool {
+    a.eq_ignore_ascii_case(b) || ((!a.is_ascii() || !b.is_ascii()) && a.to_lowercase() == b.to_lowercase())
+}
+
+#[cfg(test)]
+mod tests {
+    use rutile_expr::types::FieldType;
+
+    use super::*;
+
+    fn scope(db: &str, alias: &str, names: &[&str], first_id: usize) -> Scope {
+        let mut scope = Scope::default();
+        let columns = names.iter().enumerate().map(|(i, name)| {
+            let mut column = OutputColumn::computed(first_id + i, *name, FieldType::bigint());
+            column.table = alias.to_owned();
+            column.db = db.to_owned();
+            (column, true)
+        });
+        scope.add_table(db, alias, columns).expect("the first table");
+        scope
+    }
+
+    fn name(text: &str) -> ColumnName {
+        let parts: Vec<&str> = text.split('.').collect();
+        let (schema, table, name) = match parts[..] {
+            [name] => (None, None, name),
+            [table, name] => (None, Some(table), name),
+            [schema, table, name] => (Some(schema), Some(table), name),
+            _ => panic!("{text}"),
+        };
+        ColumnName { schema: schema.map(Into::into), table: table.map(Into::into), name: name.into() }
+    }
+
+    #[test]
+    fn names_are_found_by_any_qualification_and_case() {
+        let both =
+            scope("d", "t", &["a", "b"], 0).concat(scope("d", "u", &["b", "c"], 2)).expect("two tables");
+        let id = |text: &str| both.find(&name(text), Clause::Where).map(|c| c.map(|c| c.id));
+        assert_eq!(id("A"), Ok(Some(0)));
+        assert_eq!(id("u.b"), Ok(Some(2)));
+        assert_eq!(id("d.T.B"), Ok(Some(1)));
+        assert_eq!(id("x.t.b"), Ok(None));
+        assert_eq!(
+            id("b"),
+            Err(Error::AmbiguousColumn { column: "b".into(), clause: "where clause".into() })
+        );
+    }
+
+    #[test]
+    fn an_alias_is_unique_within_its_database() {
+        let again = scope("d", "t", &["a"], 0).concat(scope("d", "T", &["a"], 1));
+        assert_eq!(again.err(), Some(Error::NonUniqTable { table: "T".into() }));
+        assert!(scope("d", "t", &["a"], 0).concat(scope("e", "t", &["a"], 1)).is_ok());
+    }
+
+    #[test]
+    fn inner_names_hide_outer_ones() {
+        let outer = Rc::new(ScopeChain::new(scope("d", "t", &["a", "b"], 0), None));
+        let chain = ScopeChain::new(scope("d", "u", &["b"], 2), Some(outer));
+        assert_eq!(chain.resolve(&name("b"), Clause::Where).map(|c| c.id), Ok(2));
+        assert_eq!(chain.resolve(&name("a"), Clause::Where).map(|c| c.id), Ok(0));
+        assert_eq!(
+            chain.resolve(&name("t.z"), Clause::Having).map(|c| c.id),
+            Err(Error::bad_field("t.z", "having clause"))
+        );
+    }
+}

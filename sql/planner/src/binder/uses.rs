@@ -1,0 +1,152 @@
+//! What a bound statement does with which tables and columns.
+
+use std::collections::{BTreeSet, HashSet};
+use std::sync::Arc;
+
+use rutile_expr::Expr;
+
+use crate::plan::dml::{Assignment, DmlTarget, InsertPlan, InsertValue};
+use crate::plan::exprs::{children, for_each_expr};
+use crate::plan::logical::{Bound, LogicalPlan, LogicalStatement, ROW_KEY_OFFSET, Scan};
+use crate::plan::schema::ColumnId;
+use crate::plan::{Definer, TableAction, TableUse};
+use rutile_catalog::model::TableInfo;
+
+/// The uses of a statement: what it changes, then what it reads.
+pub(super) fn of(bound: &Bound, views: Vec<(TableUse, Vec<ColumnId>)>) -> Vec<TableUse> {
+    let mut found = Uses { views, ..Uses::default() };
+    match &bound.statement {
+        LogicalStatement::Query(plan) => found.read(plan),
+        LogicalStatement::Insert(insert) => found.insert(insert),
+        LogicalStatement::Update(update) => {
+            for (place, target) in update.targets.iter().enumerate() {
+                let own = update.assignments.iter().filter(|assignment| assignment.target == place);
+                found.change(TableAction::Update, target, own.map(|assignment| assignment.column));
+            }
+            found.assign(&update.assignments);
+            found.read_source(&update.reader);
+        }
+        LogicalStatement::Delete(delete) => {
+            for target in &delete.targets {
+                found.change(TableAction::Delete, target, []);
+            }
+            found.read_source(&delete.reader);
+        }
+    }
+    bound.ctes.iter().for_each(|cte| found.read(&cte.plan));
+    bound.subqueries.iter().for_each(|subquery| found.read(&subquery.plan));
+    found.finish()
+}
+
+#[derive(Default)]
+struct Uses<'p> {
+    changes: Vec<TableUse>,
+    scans: Vec<&'p Scan>,
+    /// Columns that some expression reads.
+    read: HashSet<ColumnId>,
+    /// What is done with views, and the columns that they show.
+    views: Vec<(TableUse, Vec<ColumnId>)>,
+}
+
+impl<'p> Uses<'p> {
+    fn read(&mut self, plan: &'p LogicalPlan) {
+        if let LogicalPlan::Scan(scan) = plan {
+            self.scans.push(scan);
+        }
+        for_each_expr(plan, &mut |expr| self.read.extend(expr.columns()));
+        children(plan).into_iter().for_each(|child| self.read(child));
+    }
+
+    /// What finds the rows to change: that it hands them over whole is no use of their columns.
+    fn read_source(&mut self, reader: &'p LogicalPlan) {
+        match reader {
+            LogicalPlan::Project { input, .. } => self.read(input),
+            other => self.read(other),
+        }
+    }
+
+    fn insert(&mut self, insert: &'p InsertPlan<LogicalPlan>) {
+        let definer = insert.view.as_ref().and_then(|view| view.definer.clone());
+        let mut add = |action, columns| {
+            self.changes.push(table_use(action, &insert.db, &insert.table, columns, definer.clone()));
+        };
+        add(TableAction::Insert, insert.columns.iter().copied().collect());
+        if insert.replace {
+            add(TableAction::Delete, BTreeSet::new());
+        }
+        if !insert.on_duplicate.is_empty() {
+            let assigned = insert.on_duplicate.iter().map(|assignment| assignment.column);
+            add(TableAction::Update, assigned.collect());
+            // The first ids are the table's columns by offset, the next ones the new row's.
+            let width = insert.table.columns.len();
+            let values = insert.on_duplicate.iter().filter_map(|assignment| match &assignment.value {
+                InsertValue::Expr(expr) => Some(Expr::columns(expr)),
+                _ => None,
+            });
+            let read: BTreeSet<usize> =
+                values.flatten().filter(|id| *id < 2 * width).map(|id| id % width).collect();
+            if !read.is_empty() {
+                add(TableAction::Select, read);
+            }
+        }
+        let checks = insert.view.iter().flat_map(|view| &view.checks);
+        checks.flat_map(|check| &check.subqueries).for_each(|subquery| self.read(&subquery.plan));
+        if let crate::plan::InsertSource::Query(plan) = &insert.source {
+            self.assign(&insert.on_duplicate);
+            self.read(plan);
+        }
+    }
+
+    fn change(&mut self, action: TableAction, target: &DmlTarget, columns: impl IntoIterator<Item = usize>) {
+        let (columns, definer) = (columns.into_iter().collect(), target.definer.clone());
+        self.changes.push(table_use(action, &target.db, &target.table, columns, definer));
+    }
+
+    fn assign(&mut self, assignments: &[Assignment]) {
+        for assignment in assignments {
+            if let InsertValue::Expr(expr) = &assignment.value {
+                self.read.extend(Expr::columns(expr));
+            }
+        }
+    }
+
+    fn finish(self) -> Vec<TableUse> {
+        let mut uses = self.changes;
+        let changed = uses.len();
+        for scan in self.scans {
+            let columns = scan.offsets.iter().zip(scan.schema.ids());
+            let read = columns.filter(|(offset, id)| **offset != ROW_KEY_OFFSET && self.read.contains(id));
+            let columns: BTreeSet<usize> = read.map(|(offset, _)| *offset).collect();
+            let is_same = |known: &&mut TableUse| {
+                Arc::ptr_eq(&known.table, &scan.table) && known.definer == scan.definer
+            };
+            match uses[changed..].iter_mut().find(is_same) {
+                Some(known) => {
+                    let all: BTreeSet<usize> = known.columns.iter().copied().chain(columns).collect();
+                    known.columns = all.into_iter().collect();
+                }
+                None => {
+                    let definer = scan.definer.clone();
+                    uses.push(table_use(TableAction::Select, &scan.db, &scan.table, columns, definer));
+                }
+            }
+        }
+        for (mut view, columns) in self.views {
+            let read = columns.iter().enumerate().filter(|(_, id)| self.read.contains(id));
+            view.columns = read.map(|(offset, _)| offset).collect();
+            uses.push(view);
+        }
+        uses
+    }
+}
+
+fn table_use(
+    action: TableAction,
+    db: &str,
+    table: &Arc<TableInfo>,
+    columns: BTreeSet<usize>,
+    definer: Option<Definer>,
+) -> TableUse {
+    let (db, table) = (db.to_owned(), Arc::clone(table));
+    TableUse { action, db, table, columns: columns.into_iter().collect(), definer }
+}

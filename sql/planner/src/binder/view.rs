@@ -1,0 +1,468 @@
+//! Views: their queries in the place of a table.
+//!
+//! A view that is only read is bound as a derived table, which the optimizer's rules see through. One whose rows are locked or changed is
+//! merged: its tables stand in the FROM clause themselves, below its condition, and its columns are theirs.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use rutile_expr::Expr;
+use rutile_expr::types::Collation;
+
+use super::dml::view_check::Condition;
+use super::query::from::From;
+use super::scope::{Clause, Scope, ScopeChain, ScopeColumn, same};
+use super::{BindContext, Binder, ExprScope, Purpose, column_expr};
+use crate::plan::dml::{InsertTarget, InsertView, RowCheck, TargetColumn};
+use crate::plan::logical::{LogicalPlan, Scan};
+use crate::plan::schema::{ColumnId, OutputColumn, Schema};
+use crate::plan::{Definer, TableAction, TableUse};
+use rutile_catalog::model::{CheckOption, TableId, TableInfo, ViewAlgorithm, ViewInfo};
+use rutile_catalog::privilege::AccountName;
+use rutile_error::{Error, Result};
+use rutile_parser::ast;
+
+/// A view's query, resolved.
+pub struct ViewQuery {
+    /// What its columns are: names as the query gives them.
+    pub columns: Vec<OutputColumn>,
+    pub meanings: ast::Meanings,
+}
+
+/// Resolves the query of a view that is being made; `own` is the view it replaces, which it must not read.
+pub fn resolve_view(query: &ast::Query, own: Option<TableId>, ctx: BindContext<'_>) -> Result<ViewQuery> {
+    let mut binder = Binder::new(ctx, 0);
+    binder.meanings = Some(ast::Meanings::default());
+    binder.absent = own;
+    let plan = binder.bind_query(query, None)?;
+    Ok(ViewQuery {
+        columns: plan.schema().columns.clone(),
+        meanings: binder.meanings.take().unwrap_or_default(),
+    })
+}
+
+/// The columns that a view's query has now.
+pub fn view_columns(db: &str, table: &Arc<TableInfo>, ctx: BindContext<'_>) -> Result<Vec<OutputColumn>> {
+    let Some(view) = &table.view else { return Ok(Vec::new()) };
+    let mut binder = Binder::new(ctx, 0);
+    binder.trusted = true;
+    let from = binder.bind_view(db, table, view, &table.name)?;
+    Ok(from.plan.schema().columns.clone())
+}
+
+/// Whether a query can be a part of the statement that reads it: it neither groups nor counts rows.
+pub fn is_mergeable(query: &ast::Query) -> bool {
+    matches!(&query.body, ast::SetExpr::Select(select) if is_row_by_row(query, select))
+}
+
+/// Whether each row of a query is made of one row of each of its tables.
+pub fn shows_rows(query: &ast::Query) -> bool {
+    match &query.body {
+        ast::SetExpr::Select(select) => {
+            is_row_by_row(query, select) && !select.from.iter().any(has_outer_join)
+        }
+        _ => false,
+    }
+}
+
+/// The parsed query of a view.
+fn query_of(view: &ViewInfo) -> Result<ast::Query> {
+    let parsed = rutile_parser::parse_one(view.query.as_bytes(), rutile_parser::ParseOptions::default())?;
+    match parsed.statement {
+        ast::Statement::Query(query) => Ok(*query),
+        _ => Err(Error::internal("a view's text is no query")),
+    }
+}
+
+/// What a statement changes through views.
+#[derive(Default)]
+pub(super) struct Changes {
+    /// Row keys of the tables in the FROM clause being bound.
+    pub keys: Vec<ColumnId>,
+    pub views: Vec<ChangedView>,
+    /// Columns of views that are no table's.
+    computed: Vec<ColumnId>,
+    /// Where the view being bound has its rows from.
+    pub conditions: Vec<Condition>,
+    /// The conditions that changed rows must meet.
+    checks: Vec<Condition>,
+    /// A view above says WITH CASCADED CHECK OPTION.
+    cascades: bool,
+}
+
+/// A view among the tables of a statement that changes rows.
+pub(super) struct ChangedView {
+    /// `db.view`
+    pub name: String,
+    db: String,
+    table: Arc<TableInfo>,
+    alias: String,
+    /// Row keys of the tables behind it.
+    keys: Vec<ColumnId>,
+    /// It has its rows from more than one table.
+    joins: bool,
+    pub checks: Vec<Condition>,
+}
+
+/// What was set aside while a view's query is bound: it sees nothing of the statement around it.
+struct Outside {
+    ctes: Vec<Rc<super::query::CteScope>>,
+    assigning: bool,
+    literals: Option<Collation>,
+    meanings: Option<ast::Meanings>,
+    purpose: Purpose,
+    definer: Option<Definer>,
+}
+
+/// The rows of a view, and its columns.
+struct Bound {
+    plan: LogicalPlan,
+    columns: Vec<OutputColumn>,
+    joins: bool,
+}
+
+impl Binder<'_> {
+    /// A view in FROM.
+    pub(super) fn bind_view(
+        &mut self,
+        db: &str,
+        table: &Arc<TableInfo>,
+        view: &ViewInfo,
+        alias: &str,
+    ) -> Result<From> {
+        if self.views.contains(&table.id) {
+            return Err(Error::ViewRecursion { db: db.to_owned(), view: table.name.clone() });
+        }
+        let (user, host) = &view.definer;
+        let definer = AccountName::new(user, host);
+        if !view.by_invoker
+            && !self.trusted
+            && self.ctx.statement.schema.accounts().speaker(&definer).is_none()
+        {
+            return Err(Error::NoSuchDefiner { user: user.clone(), host: host.clone() });
+        }
+        let query = query_of(view)?;
+        self.views.push(table.id);
+        let outside = Outside {
+            ctes: std::mem::take(&mut self.ctes),
+            assigning: std::mem::replace(&mut self.assigning, false),
+            literals: self.literals.replace(view.collation),
+            meanings: self.meanings.take(),
+            purpose: self.purpose,
+            definer: self.definer.clone(),
+        };
+        if !view.by_invoker {
+            self.definer = Some(Arc::new(view.definer.clone()));
+        }
+        let bound = match self.purpose {
+            Purpose::Read => self.bind_apart(&query),
+            Purpose::Lock | Purpose::Change => self.bind_rows(&query, view, db, table, alias),
+        };
+        (self.ctes, self.assigning, self.purpose) = (outside.ctes, outside.assigning, outside.purpose);
+        (self.literals, self.meanings) = (outside.literals, outside.meanings);
+        self.definer = outside.definer;
+        self.views.pop();
+        let Bound { plan, columns, .. } = bound.map_err(|error| self.invalid(error, db, table))?;
+        if columns.len() != table.columns.len() {
+            return Err(Error::ViewInvalid { view: format!("{db}.{}", table.name) });
+        }
+        let used = self.use_of(TableAction::Select, db, table);
+        self.view_uses.push((used, columns.iter().map(|column| column.id).collect()));
+        let named = table.columns.iter().zip(columns).map(|(info, column)| OutputColumn {
+            name: info.name.clone(),
+            table: alias.to_owned(),
+            db: db.to_owned(),
+            org_table: table.name.clone(),
+            org_name: info.name.clone(),
+            ..column
+        });
+        let mut scope = Scope::default();
+        scope.add_table(db, alias, named.map(|column| (column, true)))?;
+        Ok(From { plan, scope })
+    }
+
+    /// A view whose rows are locked or changed.
+    fn bind_rows(
+        &mut self,
+        query: &ast::Query,
+        view: &ViewInfo,
+        db: &str,
+        table: &Arc<TableInfo>,
+        alias: &str,
+    ) -> Result<Bound> {
+        let purpose = self.purpose;
+        let first_key = self.changes.keys.len();
+        let conditions = std::mem::take(&mut self.changes.conditions);
+        let cascades = self.changes.cascades;
+        self.changes.cascades |= view.check == Some(CheckOption::Cascaded);
+        let bound = match view.algorithm {
+            ViewAlgorithm::TempTable => self.bind_apart(query),
+            ViewAlgorithm::Undefined | ViewAlgorithm::Merge => self.bind_merged(query),
+        };
+        self.changes.cascades = cascades;
+        let own = std::mem::replace(&mut self.changes.conditions, conditions);
+        if view.check.is_some() || cascades {
+            self.changes.checks.extend(own);
+        }
+        let mut bound = bound?;
+        if self.views.len() > 1 {
+            return Ok(bound);
+        }
+        let keys = self.changes.keys[first_key..].to_vec();
+        if purpose == Purpose::Lock {
+            // `FOR UPDATE OF` names the view, not what is behind it.
+            let rename = &mut |scan: &mut Scan, _| alias.clone_into(&mut scan.alias);
+            super::query::locking::for_each_scan(&mut bound.plan, &keys, rename);
+        }
+        self.changes.views.push(ChangedView {
+            name: format!("{db}.{}", table.name),
+            db: db.to_owned(),
+            table: Arc::clone(table),
+            alias: alias.to_owned(),
+            keys,
+            joins: bound.joins,
+            checks: std::mem::take(&mut self.changes.checks),
+        });
+        Ok(bound)
+    }
+
+    fn use_of(&self, action: TableAction, db: &str, table: &Arc<TableInfo>) -> TableUse {
+        let (db, table, definer) = (db.to_owned(), Arc::clone(table), self.definer.clone());
+        TableUse { action, db, table, columns: Vec::new(), definer }
+    }
+
+    /// Notes the views through which these scans' rows are changed.
+    pub(super) fn note_changed(&mut self, action: TableAction, scans: &[Scan], targets: &[usize]) {
+        for view in &self.changes.views {
+            if targets.iter().any(|target| view.is_made_of(&scans[*target])) {
+                self.view_uses.push((self.use_of(action, &view.db, &view.table), Vec::new()));
+            }
+        }
+    }
+
+    /// What is missing in a view's query is the view's fault, unless that is being made without itself.
+    fn invalid(&self, error: Error, db: &str, table: &TableInfo) -> Error {
+        match error {
+            Error::NoSuchTable { .. } if self.absent.is_some() => error,
+            Error::NoSuchTable { .. }
+            | Error::BadDb { .. }
+            | Error::BadField { .. }
+            | Error::AmbiguousColumn { .. }
+            | Error::BadTable { .. }
+            | Error::UnknownTable { .. }
+            | Error::DoesNotExist { .. }
+            | Error::KeyDoesNotExist { .. }
+            | Error::TableAccessDenied { .. }
+            | Error::ColumnAccessDenied { .. }
+            | Error::ViewInvalid { .. } => Error::ViewInvalid { view: format!("{db}.{}", table.name) },
+            other => other,
+        }
+    }
+
+    /// The tables of a view's query with its condition on them, and its columns: those of the tables, and what is computed.
+    fn bind_merged(&mut self, query: &ast::Query) -> Result<Bound> {
+        let ast::SetExpr::Select(select) = &query.body else { return self.bind_apart(query) };
+        if !shows_rows(query) {
+            return self.bind_apart(query);
+        }
+        let From { mut plan, scope } = self.bind_from(&select.from, None)?;
+        let joins = scope.tables.len() > 1;
+        let chain = Rc::new(ScopeChain::new(scope, None));
+        if let Some(condition) = &select.where_ {
+            plan = self.bind_where(plan, condition, &chain)?;
+        }
+        let mut names = ExprScope::new(&chain, Clause::FieldList);
+        let mut columns = Vec::with_capacity(select.items.len());
+        let mut computed = Vec::new();
+        for item in &select.items {
+            let ast::SelectItem::Expr { expr, title, .. } = item else {
+                return Err(Error::internal("a view's text has a *"));
+            };
+            let bound = self.bind_expr(expr, &mut names)?;
+            columns.push(match (&bound, expr) {
+                (Expr::Column { .. }, ast::Expr::Column(name)) => chain.resolve(name, names.clause)?.clone(),
+                _ => {
+                    let column = self.output(title, bound.field_type().clone());
+                    self.changes.computed.push(column.id);
+                    computed.push((bound, column.clone()));
+                    column
+                }
+            });
+        }
+        for apply in std::mem::take(&mut names.applies) {
+            plan = self.apply(plan, apply)?;
+        }
+        if !computed.is_empty() {
+            let below = plan.schema().clone();
+            let (mut exprs, mut outputs): (Vec<Expr>, Vec<OutputColumn>) =
+                below.columns.iter().map(|column| (column_expr(column), column.clone())).unzip();
+            for (expr, column) in computed {
+                exprs.push(expr);
+                outputs.push(column);
+            }
+            plan = LogicalPlan::Project { input: Box::new(plan), exprs, schema: Schema::new(outputs) };
+        }
+        Ok(Bound { plan, columns, joins })
+    }
+
+    /// A query whose rows are none of its tables'.
+    fn bind_apart(&mut self, query: &ast::Query) -> Result<Bound> {
+        self.purpose = Purpose::Read;
+        let plan = self.bind_query(query, None)?;
+        let columns = plan.schema().columns.clone();
+        Ok(Bound { plan, columns, joins: false })
+    }
+
+    /// Why a column cannot be assigned to that is no table's.
+    pub(super) fn not_updatable(&self, column: &OutputColumn) -> Error {
+        match self.changes.computed.contains(&column.id) {
+            true => Error::ColumnNotUpdatable { column: column.name.clone() },
+            false => Error::NonUpdatableTable { table: column.table.clone(), statement: "UPDATE" },
+        }
+    }
+
+    /// The scan whose rows `DELETE` takes by this name; none if there is no such table.
+    pub(super) fn deleted(&self, scans: &[Scan], name: &ast::ObjectName) -> Result<Option<usize>> {
+        let is_db = |db: &str| name.schema.as_ref().is_none_or(|schema| same(schema, db));
+        let views = &self.changes.views;
+        let Some(view) = views.iter().find(|view| same(&view.alias, &name.name) && is_db(&view.db)) else {
+            let is_it = |scan: &Scan| {
+                same(&scan.alias, &name.name)
+                    && is_db(&scan.db)
+                    && !views.iter().any(|view| view.is_made_of(scan))
+            };
+            return Ok(scans.iter().position(is_it));
+        };
+        if view.joins {
+            return Err(Error::DeleteFromJoinView { view: view.name.clone() });
+        }
+        let found = scans.iter().position(|scan| view.is_made_of(scan));
+        let table = view.alias.clone();
+        found.map(Some).ok_or(Error::NonUpdatableTable { table, statement: "DELETE" })
+    }
+
+    /// What an INSERT into a view of these columns writes to; nothing listed: all columns.
+    pub(super) fn bind_insert_view(
+        &mut self,
+        name: &ast::ObjectName,
+        listed: Option<&[String]>,
+        statement: &'static str,
+    ) -> Result<InsertTarget<LogicalPlan>> {
+        self.purpose = Purpose::Change;
+        let (alias, partitions, index_hints) = (None, Vec::new(), Vec::new());
+        let factor = ast::TableFactor { name: name.clone(), alias, partitions, index_hints };
+        let subqueries = self.subqueries.len();
+        let bound = self.bind_from(&[ast::TableRef::Table(factor)], None);
+        self.purpose = Purpose::Read;
+        let From { mut plan, scope } = bound?;
+        let mut scans = Vec::new();
+        let mut tables = 0;
+        super::query::locking::for_each_scan(&mut plan, &self.changes.keys, &mut |scan, _| {
+            scans.push(scan.clone())
+        });
+        count_sources(&plan, &mut tables);
+        let view = self.changes.views.pop().ok_or_else(|| Error::internal("a view is no view"))?;
+        if view.joins && statement == "LOAD" {
+            return Err(Error::NonUpdatableTable { table: name.name.clone(), statement });
+        }
+        if view.joins && listed.is_none() {
+            return Err(Error::JoinViewWithoutColumns { view: view.name });
+        }
+        let refused = || Error::NotInsertable { table: name.name.clone(), statement };
+        let computed = scope.columns.iter().find(|c| self.changes.computed.contains(&c.column.id));
+        if let (Some(computed), None) = (computed, listed) {
+            return Err(Error::ColumnNotUpdatable { column: computed.column.name.clone() });
+        }
+        if !self.changes.computed.is_empty() || scans.is_empty() || tables != scans.len() {
+            return Err(refused());
+        }
+        let mut columns: Vec<(usize, TargetColumn)> = Vec::with_capacity(scope.columns.len());
+        for ScopeColumn { column, .. } in &scope.columns {
+            let owner = super::dml::update::owner(&scans, column.id).ok_or_else(refused)?;
+            if columns.iter().any(|(scan, other)| (*scan, other.offset) == owner) {
+                return Err(refused());
+            }
+            let (name, offset) = (column.name.clone(), owner.1);
+            columns.push((owner.0, TargetColumn { name, offset, listed: true }));
+        }
+        let is_listed = |column: &TargetColumn| {
+            listed.is_none_or(|listed| listed.iter().any(|name| same(name, &column.name)))
+        };
+        let mut named: Vec<usize> =
+            columns.iter().filter(|(_, column)| is_listed(column)).map(|(scan, _)| *scan).collect();
+        named.dedup();
+        let target = match named[..] {
+            [] => 0,
+            [one] => one,
+            _ => return Err(Error::JoinViewChangesSeveral { view: view.name }),
+        };
+        let scan = &scans[target];
+        let checks = view.checks.iter().map(|condition| self.check_of_new_row(condition, scan, &scans));
+        let checks: Vec<RowCheck<LogicalPlan>> = checks.collect::<Result<_>>()?;
+        if checks.is_empty() {
+            self.subqueries.truncate(subqueries);
+        }
+        self.view_uses.clear();
+        self.view_uses.push((self.use_of(TableAction::Insert, &view.db, &view.table), Vec::new()));
+        let definer = scan.definer.clone();
+        let of_table = columns.into_iter().filter(|(scan, _)| *scan == target).map(|(_, column)| column);
+        Ok(InsertTarget {
+            db: scan.db.clone(),
+            table: Arc::clone(&scan.table),
+            name: name.name.clone(),
+            columns: of_table.collect(),
+            view: Some(InsertView { name: view.name, checks, definer }),
+        })
+    }
+}
+
+impl ChangedView {
+    pub fn is_made_of(&self, scan: &Scan) -> bool {
+        scan.schema.ids().any(|id| self.keys.contains(&id))
+    }
+}
+
+/// The tables and queries that a FROM clause joins.
+fn count_sources(plan: &LogicalPlan, found: &mut usize) {
+    match plan {
+        LogicalPlan::Filter { input, .. } | LogicalPlan::Project { input, .. } => count_sources(input, found),
+        LogicalPlan::Join(join) => {
+            count_sources(&join.left, found);
+            count_sources(&join.right, found);
+        }
+        LogicalPlan::Apply(apply) => count_sources(&apply.outer, found),
+        _ => *found += 1,
+    }
+}
+
+fn is_row_by_row(query: &ast::Query, select: &ast::Select) -> bool {
+    let groups = |expr: &ast::Expr| match expr {
+        ast::Expr::Function(function) => {
+            function.over.is_some() || super::query::aggregate::is_aggregate(&function.name)
+        }
+        _ => false,
+    };
+    let is_grouped = select.items.iter().any(|item| match item {
+        ast::SelectItem::Expr { expr, .. } => expr.any(&mut |part| groups(part)),
+        ast::SelectItem::Wildcard | ast::SelectItem::TableWildcard(_) => false,
+    });
+    query.with.is_none()
+        && query.limit.is_none()
+        && !select.distinct
+        && select.group_by.is_empty()
+        && select.having.is_none()
+        && !select.from.is_empty()
+        && !is_grouped
+}
+
+fn has_outer_join(table: &ast::TableRef) -> bool {
+    match table {
+        ast::TableRef::Table(_) | ast::TableRef::Derived { .. } | ast::TableRef::JsonTable(_) => false,
+        ast::TableRef::Join(join) => {
+            matches!(join.kind, ast::JoinKind::Left | ast::JoinKind::Right)
+                || has_outer_join(&join.left)
+                || has_outer_join(&join.right)
+        }
+        ast::TableRef::List(refs) => refs.iter().any(has_outer_join),
+    }
+}

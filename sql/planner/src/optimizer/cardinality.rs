@@ -1,0 +1,361 @@
+//! How many rows a logical plan gives, and how many different values its columns have: what costs are made of.
+//!
+//! Tables answer from their statistics. A join has `|L| · |R| / max(ndv)` rows for each equality; columns that contain a unique
+//! key of one side count as that key does. Everything else is a guess in the right direction.
+//!
+//! What a node gives follows from its inputs, and every node above asks again: [`Estimates`] remembers the answers, so that a plan
+//! of any depth is estimated in one pass.
+
+use std::cell::RefCell;
+use std::collections::{HashMap, HashSet};
+use std::rc::Rc;
+
+use rutile_expr::Expr;
+
+use super::access_path::TABLE_ROWS_GUESS;
+use crate::plan::ApplyKind;
+use crate::plan::logical::{Aggregate, Join, JoinKind, LimitClause, LogicalPlan, Scan};
+use crate::plan::schema::{ColumnId, Schema};
+use rutile_catalog::model::HandleKind;
+
+/// Of a condition that is no equality between tables.
+pub const OTHER_CONDITION_PART: f64 = 1.0 / 3.0;
+/// Rows that an unknown filter keeps.
+const FILTER_PART: f64 = 0.8;
+/// Rows that a semi join (anti join) keeps where nothing says better.
+const SEMI_PART: f64 = 0.5;
+/// Rows of each group, where its columns' values are not known.
+const ROWS_PER_GROUP: f64 = 10.0;
+
+/// How often a recursive common table expression makes new rows of those it has.
+const RECURSION_STEPS_GUESS: f64 = 10.0;
+
+/// Rows that JSON_TABLE makes of a document.
+const DOCUMENT_ROWS_GUESS: f64 = 10.0;
+
+/// Estimates of plans, each made once. A node is known by where it stands: for `'p` nobody moves or changes it.
+#[derive(Default)]
+pub struct Estimates<'p> {
+    rows: RefCell<HashMap<Place<'p>, f64>>,
+    values: RefCell<HashMap<(Place<'p>, ColumnId), f64>>,
+    keys: RefCell<HashMap<Place<'p>, Keys>>,
+}
+
+/// Sets of columns in which no two rows agree.
+type Keys = Rc<Vec<Vec<ColumnId>>>;
+
+/// A node as itself, not as one that looks the same.
+#[derive(Clone, Copy)]
+struct Place<'p>(&'p LogicalPlan);
+
+impl PartialEq for Place<'_> {
+    fn eq(&self, other: &Self) -> bool {
+        std::ptr::eq(self.0, other.0)
+    }
+}
+
+impl Eq for Place<'_> {}
+
+impl std::hash::Hash for Place<'_> {
+    fn hash<H: std::hash::Hasher>(&self, state: &mut H) {
+        std::ptr::hash(self.0, state);
+    }
+}
+
+impl<'p> Estimates<'p> {
+    /// Rows a plan gives; at least 1.
+    pub fn rows(&self, plan: &'p LogicalPlan) -> f64 {
+        if let Some(rows) = self.rows.borrow().get(&Place(plan)) {
+            return *rows;
+        }
+        let rows = match plan {
+            LogicalPlan::Scan(scan) => scan_rows(scan),
+            LogicalPlan::Values { rows, .. } => rows.len() as f64,
+            LogicalPlan::Filter { input, predicates } => {
+                self.rows(input) * FILTER_PART.powi(predicates.len() as i32)
+            }
+            LogicalPlan::Project { input, .. }
+            | LogicalPlan::Sort { input, .. }
+            | LogicalPlan::Lock { input, .. } => self.rows(input),
+            LogicalPlan::Distinct { input } => {
+                let values = input.schema().ids().map(|id| self.ndv(input, id)).product::<f64>();
+                values.min(self.rows(input))
+            }
+            LogicalPlan::Limit { input, limit } => self.rows(input).min(limit_rows(limit)),
+            LogicalPlan::Join(join) => self.join_rows(join),
+            LogicalPlan::Aggregate(aggregate) => self.groups(aggregate),
+            LogicalPlan::Union { inputs, .. } => inputs.iter().map(|input| self.rows(input)).sum(),
+            LogicalPlan::Apply(apply) => match apply.kind {
+                ApplyKind::Value(_) => self.rows(&apply.outer),
+                ApplyKind::Rows { .. } => self.rows(&apply.outer) * self.rows(&apply.inner),
+            },
+            LogicalPlan::CteRead(read) => read.rows,
+            LogicalPlan::Recursion(recursion) => self.rows(&recursion.seed) * RECURSION_STEPS_GUESS,
+            LogicalPlan::JsonTable(table) => self.rows(&table.input) * DOCUMENT_ROWS_GUESS,
+            LogicalPlan::Window(window) => self.rows(&window.input),
+        };
+        let rows = rows.max(1.0);
+        self.rows.borrow_mut().insert(Place(plan), rows);
+        rows
+    }
+
+    /// Rows of a table before any condition.
+    pub fn base_rows(&self, plan: &'p LogicalPlan) -> f64 {
+        match plan {
+            LogicalPlan::Scan(scan) if !scan.is_virtual => scan.stats.rows.max(1.0),
+            LogicalPlan::Filter { input, .. } | LogicalPlan::Project { input, .. } => self.base_rows(input),
+            other => self.rows(other),
+        }
+    }
+
+    fn groups(&self, aggregate: &'p Aggregate) -> f64 {
+        if aggregate.group.is_empty() {
+            return 1.0;
+        }
+        let input = self.rows(&aggregate.input);
+        let mut product = 1.0;
+        for expr in &aggregate.group {
+            let columns = expr.columns();
+            product *= match columns.as_slice() {
+                [] => 1.0,
+                [one] => self.ndv(&aggregate.input, *one),
+                _ => input / ROWS_PER_GROUP,
+            };
+        }
+        product.min(input)
+    }
+
+    /// Different values of a column; at least 1, at most as many as there are rows.
+    pub fn ndv(&self, plan: &'p LogicalPlan, id: ColumnId) -> f64 {
+        if let Some(values) = self.values.borrow().get(&(Place(plan), id)) {
+            return *values;
+        }
+        let rows = self.rows(plan);
+        let known = match plan {
+            LogicalPlan::Scan(scan) if !scan.is_virtual => scan.ndv(id).unwrap_or(rows),
+            LogicalPlan::Filter { input, .. }
+            | LogicalPlan::Sort { input, .. }
+            | LogicalPlan::Distinct { input }
+            | LogicalPlan::Limit { input, .. }
+            | LogicalPlan::Lock { input, .. } => self.ndv(input, id),
+            LogicalPlan::Project { input, exprs, schema } => {
+                let expr = schema.position(id).map(|place| &exprs[place]);
+                match expr.map(Expr::columns).as_deref() {
+                    Some([one]) => self.ndv(input, *one),
+                    _ => rows,
+                }
+            }
+            LogicalPlan::Join(join) if join.left.schema().contains(id) => self.ndv(&join.left, id),
+            LogicalPlan::Join(join) if join.right.schema().contains(id) => self.ndv(&join.right, id),
+            LogicalPlan::Aggregate(aggregate) => {
+                let group = aggregate.schema.position(id).and_then(|place| aggregate.group.get(place));
+                match group.map(Expr::columns).as_deref() {
+                    Some([one]) => self.ndv(&aggregate.input, *one),
+                    _ => rows,
+                }
+            }
+            LogicalPlan::Apply(apply) if apply.outer.schema().contains(id) => self.ndv(&apply.outer, id),
+            LogicalPlan::Window(window) if window.input.schema().contains(id) => self.ndv(&window.input, id),
+            _ => rows,
+        };
+        let values = known.min(rows).max(1.0);
+        self.values.borrow_mut().insert((Place(plan), id), values);
+        values
+    }
+
+    /// Sets of columns in which no two rows of a plan agree.
+    pub fn unique_keys(&self, plan: &'p LogicalPlan) -> Keys {
+        if let Some(keys) = self.keys.borrow().get(&Place(plan)) {
+            return Rc::clone(keys);
+        }
+        let keys = match plan {
+            LogicalPlan::Scan(scan) if !scan.is_virtual => Rc::new(scan_keys(scan)),
+            LogicalPlan::Filter { input, .. }
+            | LogicalPlan::Sort { input, .. }
+            | LogicalPlan::Limit { input, .. }
+            | LogicalPlan::Lock { input, .. } => self.unique_keys(input),
+            LogicalPlan::Project { input, schema, .. } => {
+                let shown = |key: &&Vec<ColumnId>| key.iter().all(|id| schema.contains(*id));
+                Rc::new(self.unique_keys(input).iter().filter(shown).cloned().collect())
+            }
+            LogicalPlan::Aggregate(aggregate) => {
+                Rc::new(vec![aggregate.schema.ids().take(aggregate.group.len()).collect()])
+            }
+            LogicalPlan::Distinct { input } => {
+                let mut keys = self.unique_keys(input).to_vec();
+                keys.push(input.schema().ids().collect());
+                Rc::new(keys)
+            }
+            LogicalPlan::Window(window) => self.unique_keys(&window.input),
+            LogicalPlan::Join(join) if !self.multiplies(join) => self.unique_keys(&join.left),
+            LogicalPlan::Apply(apply) if matches!(apply.kind, ApplyKind::Value(_)) => {
+                self.unique_keys(&apply.outer)
+            }
+            _ => Keys::default(),
+        };
+        self.keys.borrow_mut().insert(Place(plan), Rc::clone(&keys));
+        keys
+    }
+
+    /// Whether a left row may come out of a join more than once.
+    fn multiplies(&self, join: &'p Join) -> bool {
+        match join.kind {
+            JoinKind::Semi | JoinKind::Anti | JoinKind::NullAwareAnti | JoinKind::Mark => false,
+            JoinKind::Right => true,
+            JoinKind::Inner | JoinKind::Left => {
+                let fixed = equated(&join.filter, join.right.schema());
+                let covered = |key: &Vec<ColumnId>| key.iter().all(|id| fixed.contains(id));
+                !self.unique_keys(&join.right).iter().any(covered)
+            }
+        }
+    }
+
+    fn join_rows(&self, join: &'p Join) -> f64 {
+        let (left, right) = (self.rows(&join.left), self.rows(&join.right));
+        let half = || self.semi_part(&join.left, &join.right, &join.filter);
+        let inner = || left * right * self.selectivity(&join.left, &join.right, &join.filter);
+        match join.kind {
+            JoinKind::Inner => inner(),
+            JoinKind::Left => inner().max(left),
+            JoinKind::Mark => left,
+            JoinKind::Right => inner().max(right),
+            JoinKind::Semi => left * half(),
+            JoinKind::Anti | JoinKind::NullAwareAnti => left * (1.0 - half()).max(0.1),
+        }
+    }
+
+    /// What part of all pairs of rows passes the conditions between two plans.
+    pub fn selectivity(&self, left: &'p LogicalPlan, right: &'p LogicalPlan, conditions: &[Expr]) -> f64 {
+        let mut pairs = Vec::new();
+        let mut part = 1.0;
+        for condition in conditions {
+            match pair(condition, left.schema(), right.schema()) {
+                Some(found) => pairs.push(found),
+                None => part *= OTHER_CONDITION_PART,
+            }
+        }
+        part * self.pairs_part(left, right, &pairs)
+    }
+
+    /// What part of all pairs of rows agrees in pairs of columns.
+    pub fn pairs_part(
+        &self,
+        left: &'p LogicalPlan,
+        right: &'p LogicalPlan,
+        pairs: &[(ColumnId, ColumnId)],
+    ) -> f64 {
+        if pairs.is_empty() {
+            return 1.0;
+        }
+        let key_values = |plan: &'p LogicalPlan, pick: &dyn Fn(&(ColumnId, ColumnId)) -> ColumnId| {
+            let covered = |key: &&Vec<ColumnId>| key.iter().all(|id| pairs.iter().any(|p| pick(p) == *id));
+            self.unique_keys(plan).iter().find(covered).map(|key| self.key_values(plan, key))
+        };
+        let of_keys = [key_values(left, &|pair| pair.0), key_values(right, &|pair| pair.1)];
+        if let Some(values) = of_keys.into_iter().flatten().max_by(f64::total_cmp) {
+            return 1.0 / values.max(1.0);
+        }
+        let values: f64 =
+            pairs.iter().map(|(l, r)| self.base_ndv(left, *l).max(self.base_ndv(right, *r))).product();
+        1.0 / values.min(self.base_rows(left).max(self.base_rows(right))).max(1.0)
+    }
+
+    /// Different values of a unique key before the conditions on its table.
+    fn key_values(&self, plan: &'p LogicalPlan, key: &[ColumnId]) -> f64 {
+        match plan {
+            LogicalPlan::Filter { input, .. } => self.key_values(input, key),
+            LogicalPlan::Join(join) if key.iter().all(|id| join.left.schema().contains(*id)) => {
+                self.key_values(&join.left, key)
+            }
+            other => self.base_rows(other),
+        }
+    }
+
+    /// Different values of a column before the conditions on its table: both sides of a join are thought to lose values alike.
+    fn base_ndv(&self, plan: &'p LogicalPlan, id: ColumnId) -> f64 {
+        match plan {
+            LogicalPlan::Scan(scan) if !scan.is_virtual => scan.ndv(id).unwrap_or(1.0),
+            LogicalPlan::Filter { input, .. } => self.base_ndv(input, id),
+            LogicalPlan::Join(join) if join.left.schema().contains(id) => self.base_ndv(&join.left, id),
+            LogicalPlan::Join(join) if join.right.schema().contains(id) => self.base_ndv(&join.right, id),
+            other => self.ndv(other, id),
+        }
+    }
+
+    /// What part of the left rows has a partner.
+    pub fn semi_part(&self, left: &'p LogicalPlan, right: &'p LogicalPlan, conditions: &[Expr]) -> f64 {
+        let pairs = conditions.iter().filter_map(|condition| pair(condition, left.schema(), right.schema()));
+        let parts = pairs.map(|(l, r)| self.ndv(right, r) / self.base_ndv(left, l).max(1.0));
+        parts
+            .fold(None, |least: Option<f64>, part| Some(least.map_or(part, |least| least.min(part))))
+            .map_or(SEMI_PART, |part| part.clamp(0.0, 1.0) * 0.9)
+    }
+}
+
+fn scan_rows(scan: &Scan) -> f64 {
+    if scan.is_virtual {
+        return TABLE_ROWS_GUESS;
+    }
+    scan.rows()
+}
+
+fn limit_rows(limit: &LimitClause) -> f64 {
+    match &limit.count {
+        Some(Expr::Literal { value, .. }) => value.as_u64().unwrap_or(u64::MAX) as f64,
+        _ => f64::MAX,
+    }
+}
+
+/// Columns of `side` that conditions equate with something outside.
+pub fn equated(conditions: &[Expr], side: &Schema) -> HashSet<ColumnId> {
+    let mut found = HashSet::new();
+    for condition in conditions {
+        let Expr::Call(call) = condition else { continue };
+        let ("=", [left, right]) = (call.func.name, call.args.as_slice()) else { continue };
+        for (column, other) in [(left, right), (right, left)] {
+            if let Expr::Column { index, field_type, .. } = column
+                && side.contains(*index)
+                && (!field_type.is_string() || field_type.collation == call.collation)
+                && other.columns().iter().all(|id| !side.contains(*id))
+            {
+                found.insert(*index);
+            }
+        }
+    }
+    found
+}
+
+fn scan_keys(scan: &Scan) -> Vec<Vec<ColumnId>> {
+    let id_of = |offset: usize| {
+        let place = scan.offsets.iter().position(|read| *read == offset)?;
+        Some(scan.schema.columns[place].id)
+    };
+    let mut keys: Vec<Vec<ColumnId>> = Vec::new();
+    if let HandleKind::Int { offset } = scan.table.handle {
+        keys.extend(id_of(offset).map(|id| vec![id]));
+    }
+    for index in scan.table.indexes.iter().filter(|index| index.unique && index.state.is_public()) {
+        let whole = |c: &rutile_catalog::model::IndexColumnInfo| {
+            c.prefix.is_none() && scan.table.columns[c.offset].ty.not_null
+        };
+        if index.columns.iter().all(whole) {
+            keys.extend(index.columns.iter().map(|c| id_of(c.offset)).collect::<Option<Vec<_>>>());
+        }
+    }
+    keys
+}
+
+/// The columns of an equality of two columns, the left plan's first.
+fn pair(condition: &Expr, left: &Schema, right: &Schema) -> Option<(ColumnId, ColumnId)> {
+    if !matches!(condition.function_name(), Some("=" | "<=>")) {
+        return None;
+    }
+    let [a, b] = condition.args() else { return None };
+    let (a, b) = (a.columns(), b.columns());
+    let ([a], [b]) = (a.as_slice(), b.as_slice()) else { return None };
+    match () {
+        () if left.contains(*a) && right.contains(*b) => Some((*a, *b)),
+        () if left.contains(*b) && right.contains(*a) => Some((*b, *a)),
+        () => None,
+    }
+}

@@ -1,0 +1,90 @@
+//! Rows come in the order of the key that they are read by. Where that is what they are grouped or joined by, nothing has to be kept in
+//! memory: stream aggregation and merge join.
+
+use rutile_expr::types::field_type::Family;
+use rutile_expr::{Expr, MysqlType};
+
+use crate::plan::logical::JoinKind;
+use crate::plan::physical::{HashJoin, PhysicalNode, PhysicalPlan, TableAccess};
+use rutile_catalog::model::{HandleKind, IndexInfo};
+
+/// Lets rows of one group be neighbours, if they can be read so.
+pub fn group(input: &mut PhysicalPlan, keys: &[Expr]) -> bool {
+    let order = order_of(input);
+    let is_key = |place: &usize| keys.iter().any(|key| column(key) == Some(*place));
+    let can = !keys.is_empty() && order.get(..keys.len()).is_some_and(|first| first.iter().all(is_key));
+    if can {
+        keep_order(input);
+    }
+    can
+}
+
+/// Makes a merge join of a hash join, if both sides can be read in the order of all that they are joined on.
+pub fn merge(join: &mut HashJoin) {
+    if join.null_equal || matches!(join.kind, JoinKind::Mark | JoinKind::NullAwareAnti) {
+        return;
+    }
+    let pair =
+        |(left, right)| join.on.iter().find(|(l, r)| column(l) == Some(left) && column(r) == Some(right));
+    let on: Vec<_> =
+        order_of(&join.left).into_iter().zip(order_of(&join.right)).map_while(pair).cloned().collect();
+    if on.len() == join.on.len() && on.iter().all(|(key, _)| !key.field_type().is_string()) {
+        keep_order(&mut join.left);
+        keep_order(&mut join.right);
+        (join.on, join.merges) = (on, true);
+    }
+}
+
+fn column(expr: &Expr) -> Option<usize> {
+    if let Expr::Column { index, .. } = expr { Some(*index) } else { None }
+}
+
+/// The places of the columns by which a plan's rows ascend, once it keeps their order.
+fn order_of(plan: &PhysicalPlan) -> Vec<usize> {
+    let through = |input: &PhysicalPlan, exprs: &[Expr]| {
+        let place = |below| exprs.iter().position(|expr| column(expr) == Some(below));
+        order_of(input).into_iter().map_while(place).collect()
+    };
+    match &plan.node {
+        PhysicalNode::TableReader(reader) if !reader.desc => {
+            let table = &reader.access.table;
+            match (&table.handle, table.primary()) {
+                (HandleKind::Int { offset }, _) => places(&reader.access, [*offset].into_iter()),
+                (HandleKind::Common, Some(primary)) => places(&reader.access, ascending(primary)),
+                _ => Vec::new(),
+            }
+        }
+        PhysicalNode::IndexReader(reader) if !reader.desc => places(&reader.access, ascending(&reader.index)),
+        PhysicalNode::Filter { input, .. } => order_of(input),
+        PhysicalNode::Project { input, exprs } => through(input, exprs),
+        PhysicalNode::Aggregate(node) if node.streams => through(&node.input, &node.group),
+        _ => Vec::new(),
+    }
+}
+
+/// The offsets of an index's first columns that are in it as a whole, ascending.
+fn ascending(index: &IndexInfo) -> impl Iterator<Item = usize> {
+    let whole = index.columns.iter().take_while(|part| part.prefix.is_none() && !part.desc && !part.multi);
+    whole.map(|part| part.offset)
+}
+
+/// Where the first of a key's columns are among those that are read.
+fn places(access: &TableAccess, offsets: impl Iterator<Item = usize>) -> Vec<usize> {
+    let place = |offset: usize| {
+        let ty = &access.table.columns[offset].ty;
+        // A session's clock may go backwards, and zeros have signs.
+        let is_in_order = ty.tp != MysqlType::Timestamp && ty.family() != Family::Double;
+        access.offsets.iter().position(|read| *read == offset).filter(|_| is_in_order)
+    };
+    // Partitions would have to be merged.
+    if access.table.partitioning.is_some() { Vec::new() } else { offsets.map_while(place).collect() }
+}
+
+fn keep_order(plan: &mut PhysicalPlan) {
+    match &mut plan.node {
+        PhysicalNode::TableReader(reader) => reader.keep_order = true,
+        PhysicalNode::IndexReader(reader) => reader.keep_order = true,
+        PhysicalNode::Filter { input, .. } | PhysicalNode::Project { input, .. } => keep_order(input),
+        _ => {}
+    }
+}

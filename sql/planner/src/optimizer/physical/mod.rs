@@ -1,0 +1,467 @@
+//! Operators for the logical nodes; column ids become positions.
+
+mod join;
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use rutile_expr::Expr;
+
+use self::join::join_node;
+use super::access_path::{self, Path, TABLE_ROWS_GUESS};
+use super::cardinality::Estimates;
+use super::key_order;
+use crate::plan::ApplyKind;
+use crate::plan::exprs::same_expr;
+use crate::plan::logical::{
+    Aggregate, AggregateCall, Apply, CteRead, JsonTable, LimitClause, LockedTable, LogicalPlan, Recursion,
+    Scan, SortKey, Window,
+};
+use crate::plan::physical::{
+    AggregateNode, Apply as PhysicalApply, BatchPointGet, CteRead as PhysicalCteRead, IndexLookup,
+    IndexReader, JsonTable as PhysicalJsonTable, Lock, MemTable, PartitionRead, PhysicalNode, PhysicalPlan,
+    PointGet, Recursion as PhysicalRecursion, Stage, TableAccess, TableReader, Window as PhysicalWindow,
+};
+use crate::plan::schema::{Schema, SchemaRef};
+use rutile_error::{Error, Result};
+
+/// The physical plan of a logical one.
+pub fn plan(logical: &LogicalPlan) -> Result<PhysicalPlan> {
+    whole(logical, &Estimates::default())
+}
+
+/// All rows of a plan, in any order.
+fn whole<'p>(logical: &'p LogicalPlan, estimates: &Estimates<'p>) -> Result<PhysicalPlan> {
+    Ok(node(logical, &Wanted::default(), estimates)?.0)
+}
+
+/// What the parent would like: an order it otherwise sorts for, and few rows of it.
+#[derive(Default, Clone)]
+struct Wanted {
+    order: Vec<SortKey>,
+    limit: Option<LimitClause>,
+    /// Few rows are wanted, but nobody knows yet how many.
+    few: bool,
+    /// How the only table below is read, where that is settled.
+    path: Option<Path>,
+}
+
+impl Wanted {
+    /// For an input of which all rows are read, in any order.
+    fn all(&self) -> Wanted {
+        Wanted { path: self.path.clone(), ..Wanted::default() }
+    }
+}
+
+/// The node, and whether its output has the wanted order.
+fn node<'p>(
+    logical: &'p LogicalPlan,
+    wanted: &Wanted,
+    estimates: &Estimates<'p>,
+) -> Result<(PhysicalPlan, bool)> {
+    let plan = match logical {
+        LogicalPlan::Scan(scan) => return read(scan, wanted),
+        LogicalPlan::Filter { input, predicates } => {
+            let below = Wanted { limit: None, ..wanted.clone() };
+            let (input, ordered) = node(input, &below, estimates)?;
+            return Ok((filter(input, predicates)?, ordered));
+        }
+        LogicalPlan::Project { input, exprs, schema } => {
+            let (input, ordered) = node(input, wanted, estimates)?;
+            return Ok((project(input, exprs, schema.clone())?, ordered));
+        }
+        LogicalPlan::Limit { input, limit } => return limited(input, limit, wanted, estimates),
+        LogicalPlan::Sort { input, keys } => sorted(input, keys, None, wanted.few, estimates)?,
+        LogicalPlan::Values { rows, schema } => {
+            let (count, rows) = (rows.len() as f64, rows.clone());
+            PhysicalPlan { node: PhysicalNode::Values { rows }, schema: schema.clone(), rows: count }
+        }
+        LogicalPlan::Lock { input, tables } => {
+            let (input, ordered) = node(input, wanted, estimates)?;
+            return Ok((lock_node(input, tables, None)?, ordered));
+        }
+        LogicalPlan::Join(join) => join_node(join, estimates.rows(logical), estimates)?,
+        LogicalPlan::Aggregate(aggregate) => {
+            let input = node(&aggregate.input, &wanted.all(), estimates)?.0;
+            aggregate_node(aggregate, input, wanted, estimates.rows(logical))?
+        }
+        LogicalPlan::Distinct { input } => distinct(node(input, &wanted.all(), estimates)?.0),
+        LogicalPlan::Union { inputs, schema } => {
+            let inputs: Vec<_> = inputs.iter().map(|input| whole(input, estimates)).collect::<Result<_>>()?;
+            let rows = inputs.iter().map(|input| input.rows).sum();
+            PhysicalPlan { node: PhysicalNode::Union { inputs }, schema: schema.clone(), rows }
+        }
+        LogicalPlan::Apply(apply) => apply_node(apply, estimates.rows(logical), estimates)?,
+        LogicalPlan::JsonTable(JsonTable { input, document, table, optional, schema }) => {
+            let (input, rows) = (Box::new(node(input, &wanted.all(), estimates)?.0), estimates.rows(logical));
+            let (document, table) = (place(document, &input.schema)?, Arc::clone(table));
+            let node = PhysicalJsonTable { input, document, table, optional: *optional };
+            PhysicalPlan { node: PhysicalNode::JsonTable(node), schema: schema.clone(), rows }
+        }
+        LogicalPlan::Window(window) => return window_node(window, wanted, estimates),
+        LogicalPlan::Recursion(Recursion { number, seed, steps, distinct, limit, schema }) => {
+            let recursion = PhysicalRecursion {
+                number: *number,
+                seed: whole(seed, estimates)?,
+                steps: steps.iter().map(|step| whole(step, estimates)).collect::<Result<_>>()?,
+                distinct: *distinct,
+                limit: limit.clone(),
+            };
+            let (node, rows) = (PhysicalNode::Recursion(Arc::new(recursion)), estimates.rows(logical));
+            PhysicalPlan { node, schema: schema.clone(), rows }
+        }
+        LogicalPlan::CteRead(CteRead { rows_of, name, places, schema, rows, .. }) => {
+            let read = PhysicalCteRead { rows_of: *rows_of, name: name.clone(), places: places.clone() };
+            PhysicalPlan { node: PhysicalNode::CteRead(read), schema: schema.clone(), rows: *rows }
+        }
+    };
+    Ok((plan, false))
+}
+
+/// Column ids of an expression become positions in `schema`.
+fn place(expr: &Expr, schema: &Schema) -> Result<Expr> {
+    if let Some(id) = expr.columns().into_iter().find(|id| !schema.contains(*id)) {
+        return Err(Error::internal(format!("column {id} of {expr} is not among the input's")));
+    }
+    Ok(expr.clone().map_columns(&|id| schema.position(id).unwrap_or(id)))
+}
+
+fn place_all<'e>(exprs: impl IntoIterator<Item = &'e Expr>, schema: &Schema) -> Result<Vec<Expr>> {
+    exprs.into_iter().map(|expr| place(expr, schema)).collect()
+}
+
+fn filter(input: PhysicalPlan, predicates: &[Expr]) -> Result<PhysicalPlan> {
+    if predicates.is_empty() {
+        return Ok(input);
+    }
+    let predicates = place_all(predicates, &input.schema)?;
+    let (schema, rows) = (input.schema.clone(), (input.rows * 0.8).max(1.0));
+    Ok(PhysicalPlan { node: PhysicalNode::Filter { input: Box::new(input), predicates }, schema, rows })
+}
+
+/// Leaves a projection out when it changes nothing but names, and gives it to a point get, which then needs no tree.
+fn project(mut input: PhysicalPlan, exprs: &[Expr], schema: SchemaRef) -> Result<PhysicalPlan> {
+    let exprs = place_all(exprs, &input.schema)?;
+    let same = exprs.len() == input.schema.len()
+        && exprs
+            .iter()
+            .enumerate()
+            .all(|(i, expr)| matches!(expr, Expr::Column { index, .. } if *index == i));
+    if same {
+        input.schema = schema;
+        return Ok(input);
+    }
+    if let PhysicalNode::PointGet(get) = &mut input.node {
+        let computed = match get.project.take() {
+            None => Some(exprs.clone()),
+            Some(below) => {
+                let chosen = exprs.iter().map(|expr| match expr {
+                    Expr::Column { index, .. } => below.get(*index).cloned(),
+                    _ => None,
+                });
+                let chosen = chosen.collect();
+                get.project = Some(below);
+                chosen
+            }
+        };
+        if computed.is_some() {
+            get.project = computed;
+            input.schema = schema;
+            return Ok(input);
+        }
+    }
+    let rows = input.rows;
+    Ok(PhysicalPlan { node: PhysicalNode::Project { input: Box::new(input), exprs }, schema, rows })
+}
+
+fn limited<'p>(
+    input: &'p LogicalPlan,
+    limit: &LimitClause,
+    wanted: &Wanted,
+    estimates: &Estimates<'p>,
+) -> Result<(PhysicalPlan, bool)> {
+    if let LogicalPlan::Sort { input, keys } = input {
+        return Ok((sorted(input, keys, Some(limit), false, estimates)?, false));
+    }
+    if let LogicalPlan::Lock { input, tables } = input {
+        // Rows that are locked by others do not count: how many are to be read is seen when they are locked.
+        let below = Wanted { order: wanted.order.clone(), few: true, ..Wanted::default() };
+        let (input, ordered) = node(input, &below, estimates)?;
+        return Ok((limit_node(lock_node(input, tables, Some(limit.clone()))?, limit.clone()), ordered));
+    }
+    let below = Wanted { order: wanted.order.clone(), limit: Some(limit.clone()), ..Wanted::default() };
+    let (input, ordered) = node(input, &below, estimates)?;
+    if matches!(input.node, PhysicalNode::PointGet(_)) && limit.offset.is_none() && keeps_first(limit) {
+        return Ok((input, true));
+    }
+    Ok((limit_node(input, limit.clone()), ordered))
+}
+
+/// Locks the rows of its input; a row that is read by its key is locked by whoever reads it.
+fn lock_node(
+    input: PhysicalPlan,
+    tables: &[LockedTable],
+    limit: Option<LimitClause>,
+) -> Result<PhysicalPlan> {
+    if input.locks_first() {
+        return Ok(input);
+    }
+    let mut tables = tables.to_vec();
+    for table in &mut tables {
+        let place = input.schema.position(table.key);
+        table.key = place.ok_or_else(|| Error::internal("the key of a row to be locked got lost"))?;
+    }
+    let (schema, rows) = (input.schema.clone(), input.rows);
+    let node = PhysicalNode::Lock(Lock { input: Box::new(input), tables, limit });
+    Ok(PhysicalPlan { node, schema, rows })
+}
+
+/// Whether a limit certainly lets one row pass.
+fn keeps_first(limit: &LimitClause) -> bool {
+    matches!(&limit.count, Some(Expr::Literal { value, .. }) if value.as_u64().is_some_and(|n| n > 0))
+}
+
+fn limit_node(input: PhysicalPlan, limit: LimitClause) -> PhysicalPlan {
+    let schema = input.schema.clone();
+    let count = match &limit.count {
+        Some(Expr::Literal { value, .. }) => value.as_u64().unwrap_or(u64::MAX) as f64,
+        _ => input.rows,
+    };
+    let rows = input.rows.min(count);
+    PhysicalPlan { node: PhysicalNode::Limit { input: Box::new(input), limit }, schema, rows }
+}
+
+/// Sorts, unless the input can be read in the order.
+fn sorted<'p>(
+    input: &'p LogicalPlan,
+    keys: &[SortKey],
+    limit: Option<&LimitClause>,
+    few: bool,
+    estimates: &Estimates<'p>,
+) -> Result<PhysicalPlan> {
+    let order = resolve_order(input, keys);
+    let limit = limit.cloned();
+    // Rows in no order the parent knows: it wants all of them.
+    let below = match order.is_empty() {
+        true => Wanted::default(),
+        false => Wanted { order, limit: limit.clone(), few, path: None },
+    };
+    let (input, ordered) = node(input, &below, estimates)?;
+    if ordered {
+        return Ok(match limit {
+            Some(limit) => limit_node(input, limit),
+            None => input,
+        });
+    }
+    let keys = sort_keys(keys, &input.schema)?;
+    let (schema, rows) = (input.schema.clone(), input.rows);
+    Ok(PhysicalPlan { node: PhysicalNode::Sort { input: Box::new(input), keys, limit }, schema, rows })
+}
+
+fn sort_keys(keys: &[SortKey], schema: &Schema) -> Result<Vec<SortKey>> {
+    keys.iter().map(|key| Ok(SortKey { expr: place(&key.expr, schema)?, desc: key.desc })).collect()
+}
+
+/// The functions of a window over their input in its order, which the parent may want, too.
+fn window_node<'p>(
+    window: &'p Window,
+    wanted: &Wanted,
+    estimates: &Estimates<'p>,
+) -> Result<(PhysicalPlan, bool)> {
+    let order = window.order();
+    let ordered = !wanted.order.is_empty()
+        && wanted.order.len() <= order.len()
+        && wanted.order.iter().zip(&order).all(|(a, b)| a.desc == b.desc && same_expr(&a.expr, &b.expr));
+    let input = match order.is_empty() {
+        true => whole(&window.input, estimates)?,
+        false => sorted(&window.input, &order, None, false, estimates)?,
+    };
+    let mut calls = window.calls.clone();
+    for expr in calls.iter_mut().flat_map(|call| call.function.exprs_mut()) {
+        *expr = place(expr, &input.schema)?;
+    }
+    let partition_by = place_all(&window.partition_by, &input.schema)?;
+    let order_by = sort_keys(&window.order_by, &input.schema)?;
+    let outputs = calls.iter().map(|call| call.output.clone());
+    let schema = Schema::new(input.schema.columns.iter().cloned().chain(outputs).collect());
+    let rows = input.rows;
+    let node = PhysicalWindow { input: Box::new(input), partition_by, order_by, calls };
+    Ok((PhysicalPlan { node: PhysicalNode::Window(node), schema, rows }, ordered))
+}
+
+/// The keys in terms of what lies below projections; empty when they are computed there.
+fn resolve_order(plan: &LogicalPlan, keys: &[SortKey]) -> Vec<SortKey> {
+    let bare = keys.iter().all(|key| matches!(key.expr, Expr::Column { .. }));
+    let LogicalPlan::Project { exprs, schema, .. } = plan else {
+        return if bare { keys.to_vec() } else { Vec::new() };
+    };
+    let mut below = Vec::with_capacity(keys.len());
+    for key in keys {
+        let Expr::Column { index, .. } = &key.expr else { return Vec::new() };
+        match schema.position(*index).map(|place| &exprs[place]) {
+            Some(expr @ Expr::Column { .. }) => below.push(SortKey { expr: expr.clone(), desc: key.desc }),
+            _ => return Vec::new(),
+        }
+    }
+    below
+}
+
+fn distinct(input: PhysicalPlan) -> PhysicalPlan {
+    let schema = input.schema.clone();
+    let group =
+        schema.columns.iter().enumerate().map(|(i, c)| Expr::column(i, &c.name, c.ty.clone())).collect();
+    let rows = input.rows;
+    let aggregate = AggregateNode {
+        stage: Stage::Whole,
+        input: Box::new(input),
+        group,
+        calls: Vec::new(),
+        streams: false,
+    };
+    PhysicalPlan { node: PhysicalNode::Aggregate(aggregate), schema, rows }
+}
+
+fn aggregate_node(
+    aggregate: &Aggregate,
+    mut input: PhysicalPlan,
+    wanted: &Wanted,
+    rows: f64,
+) -> Result<PhysicalPlan> {
+    let group = place_all(&aggregate.group, &input.schema)?;
+    let mut calls = Vec::with_capacity(aggregate.calls.len());
+    for call in &aggregate.calls {
+        let args = place_all(&call.args, &input.schema)?;
+        let order_by = sort_keys(&call.order_by, &input.schema)?;
+        calls.push(AggregateCall { args, order_by, ..call.clone() });
+    }
+    // Keys that are looked up come in any order.
+    let streams = wanted.path.is_none() && key_order::group(&mut input, &group);
+    let node = AggregateNode { stage: Stage::Whole, input: Box::new(input), group, calls, streams };
+    Ok(PhysicalPlan { node: PhysicalNode::Aggregate(node), schema: aggregate.schema.clone(), rows })
+}
+
+fn apply_node<'p>(apply: &'p Apply, rows: f64, estimates: &Estimates<'p>) -> Result<PhysicalPlan> {
+    let (outer, inner) = (whole(&apply.outer, estimates)?, whole(&apply.inner, estimates)?);
+    let mut bindings = Vec::with_capacity(apply.bindings.len());
+    for (id, slot) in &apply.bindings {
+        let place = outer.schema.position(*id).ok_or_else(|| Error::internal("an outer column got lost"))?;
+        bindings.push((place, *slot));
+    }
+    let mut columns = outer.schema.columns.clone();
+    // Inputs may give their columns in another order than the logical plans do.
+    match apply.kind {
+        ApplyKind::Value(_) => columns.extend(apply.schema.columns.last().cloned()),
+        ApplyKind::Rows { .. } => columns.extend(inner.schema.columns.iter().cloned()),
+    }
+    let node = PhysicalNode::Apply(PhysicalApply {
+        outer: Box::new(outer),
+        inner: Box::new(inner),
+        kind: apply.kind,
+        bindings,
+    });
+    Ok(PhysicalPlan { node, schema: Schema::new(columns), rows })
+}
+
+fn read(scan: &Scan, wanted: &Wanted) -> Result<(PhysicalPlan, bool)> {
+    let access = table_access(scan);
+    if let Some(path) = &wanted.path {
+        return reader(scan, access, path.clone(), wanted);
+    }
+    let schema = scan.schema.clone();
+    if scan.is_virtual {
+        let filter = place_all(&scan.filters, &schema)?;
+        let node = PhysicalNode::MemTable(MemTable { access, filter });
+        return Ok((PhysicalPlan { node, schema, rows: TABLE_ROWS_GUESS }, false));
+    }
+    if let Some((mut keys, exact)) = access_path::point_keys(scan) {
+        let filter = place_all(rest_of(&scan.filters, &exact), &schema)?;
+        let rows = keys.len() as f64;
+        if keys.len() == 1 {
+            let key = keys.remove(0);
+            let node = PhysicalNode::PointGet(PointGet {
+                access,
+                columns: schema.clone(),
+                key,
+                filter,
+                project: None,
+                lock: scan.lock,
+            });
+            return Ok((PhysicalPlan { node, schema, rows }, true));
+        }
+        let node = PhysicalNode::BatchPointGet(BatchPointGet { access, keys, filter });
+        return Ok((PhysicalPlan { node, schema, rows }, false));
+    }
+    let limited = wanted.limit.is_some() || wanted.few || scan.limit.is_some();
+    let path = access_path::choose(scan, &wanted.order, limited);
+    reader(scan, access, path, wanted)
+}
+
+fn table_access(scan: &Scan) -> TableAccess {
+    TableAccess {
+        db: scan.db.clone(),
+        alias: scan.alias.clone(),
+        table: scan.table.clone(),
+        offsets: scan.offsets.clone(),
+        current: scan.current,
+        partitions: scan.partitions.clone().map(|read| with_conditions(read, scan)),
+    }
+}
+
+/// What the scan's conditions say of the columns that the partitioning looks at.
+fn with_conditions(read: PartitionRead, scan: &Scan) -> PartitionRead {
+    let on_column = |offset| (offset, access_path::conditions_on(scan, offset));
+    PartitionRead { conditions: read.router.offsets().into_iter().map(on_column).collect(), ..read }
+}
+
+/// The conditions that ranges do not say already.
+fn rest_of<'e>(filters: &'e [Expr], exact: &[usize]) -> Vec<&'e Expr> {
+    let exact: HashSet<&usize> = exact.iter().collect();
+    filters.iter().enumerate().filter(|(place, _)| !exact.contains(place)).map(|(_, filter)| filter).collect()
+}
+
+fn reader(scan: &Scan, access: TableAccess, path: Path, wanted: &Wanted) -> Result<(PhysicalPlan, bool)> {
+    let schema = scan.schema.clone();
+    let rows = if scan.filters.is_empty() { path.rows } else { path.rows.min(scan.rows()) };
+    let filter = place_all(rest_of(&scan.filters, &path.found.exact), &schema)?;
+    let (ordered, scanned) = (path.ordered, path.rows);
+    // A limit counts rows only where all that pass the reader count, in the order they are wanted.
+    let limit = if wanted.order.is_empty() || ordered {
+        wanted.limit.clone().or_else(|| scan.limit.clone())
+    } else {
+        None
+    };
+    let (conditions, desc, keep_order) = (path.found.conditions, path.desc, ordered);
+    let node = match path.index {
+        None => PhysicalNode::TableReader(TableReader {
+            access,
+            conditions,
+            filter,
+            desc,
+            keep_order,
+            limit,
+            scanned,
+        }),
+        Some(index) if path.covering => PhysicalNode::IndexReader(IndexReader {
+            access,
+            index,
+            conditions,
+            filter,
+            desc,
+            keep_order,
+            limit,
+            scanned,
+        }),
+        Some(index) => PhysicalNode::IndexLookup(IndexLookup {
+            access,
+            index,
+            conditions,
+            also: path.also,
+            is_summed_up: false,
+            filter,
+            desc,
+            keep_order,
+            limit,
+        }),
+    };
+    Ok((PhysicalPlan { node, schema, rows }, ordered))
+}

@@ -1,0 +1,14 @@
+//! Rewrites of the logical tree, one per file.
+
+pub mod computed_keys;
+pub mod ctes;
+pub mod decorrelate;
+pub mod drop_distinct;
+pub mod factor_or;
+pub mod min_max;
+pub mod propagate;
+pub mod prune_columns;
+pub mod pull_up;
+pub mod push_down;
+pub mod push_limit;
+pub mod push_topn;

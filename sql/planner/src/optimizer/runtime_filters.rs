@@ -1,0 +1,120 @@
+//! What one side of a hash join has is told to the stores that scan the other side.
+//!
+//! The side that is kept in memory is complete before the first row of the other side is read. A set of its keys
+//! ([`rutile_expr::func::compare::runtime_filter`]) becomes the value of a parameter, and the scan below the other side drops the rows whose keys are
+//! not in it: they are not decoded whole, not sent, and not looked for. The test goes down to the scan through whatever leaves the
+//! key and the rows with it as they are.
+
+use rutile_expr::Expr;
+use rutile_expr::func::compare::runtime_filter;
+use rutile_expr::func::compare::runtime_filter::KeySet;
+use rutile_expr::store_plan::aggregate::Stage;
+use rutile_expr::store_plan::can_run_in_store;
+
+use crate::plan::logical::JoinKind;
+use crate::plan::physical::{HashJoin, PhysicalNode, PhysicalPlan};
+
+/// A join that leaves a larger part of the rows than this is not worth a test of each.
+const PART_LEFT_MAX: f64 = 0.8;
+
+/// Adds such tests to all joins of a plan. Their parameters are numbered from `next_slot`.
+pub fn add(plan: &mut PhysicalPlan, next_slot: &mut usize) {
+    let rows = plan.rows;
+    if let PhysicalNode::HashJoin(join) = &mut plan.node
+        && !join.merges
+        && join.reads_for_partners_only()
+        && !join.null_equal
+        && rows < join.kept_and_read().1.rows * PART_LEFT_MAX
+    {
+        let build_right = join.build_right;
+        let read = if build_right { &mut join.left } else { &mut join.right };
+        for (place, (left, right)) in join.on.iter().enumerate() {
+            let key = if build_right { left } else { right };
+            if KeySet::holds(&key.field_type().arrow()) && test(read, key.clone(), *next_slot) {
+                join.key_sets.push((place, *next_slot));
+                *next_slot += 1;
+            }
+        }
+    }
+    plan.inputs_mut().into_iter().for_each(|input| add(input, next_slot));
+}
+
+/// Tests `key`, an expression over the plan's output, in the scan below. False where that cannot be.
+fn test(plan: &mut PhysicalPlan, key: Expr, slot: usize) -> bool {
+    match &mut plan.node {
+        PhysicalNode::Gather(gather) => in_store(&mut gather.input, key, slot),
+        PhysicalNode::Filter { input, .. } | PhysicalNode::Sort { input, limit: None, .. } => {
+            test(input, key, slot)
+        }
+        PhysicalNode::Project { input, exprs } => {
+            through(key, exprs).is_some_and(|key| test(input, key, slot))
+        }
+        PhysicalNode::Aggregate(node) => {
+            let Some(key) = through(key, &node.group) else { return false };
+            match (&mut node.input.node, node.stage) {
+                (PhysicalNode::Gather(gather), Stage::Final) => match &mut gather.input.node {
+                    PhysicalNode::Aggregate(partial) => in_store(&mut partial.input, key, slot),
+                    _ => false,
+                },
+                _ => test(&mut node.input, key, slot),
+            }
+        }
+        PhysicalNode::HashJoin(join) => {
+            let split = join.left.schema.len();
+            let columns = key.columns();
+            if join.kind != JoinKind::Right && columns.iter().all(|column| *column < split) {
+                return test(&mut join.left, key, slot);
+            }
+            let is_right = columns.iter().all(|column| *column >= split);
+            is_right
+                && matches!(join.kind, JoinKind::Inner | JoinKind::Right)
+                && test(&mut join.right, key.map_columns(&|column| column - split), slot)
+        }
+        PhysicalNode::IndexJoin(join) => {
+            let split = join.outer.schema.len();
+            key.columns().iter().all(|column| *column < split) && test(&mut join.outer, key, slot)
+        }
+        _ => false,
+    }
+}
+
+/// The same below what a store runs.
+fn in_store(plan: &mut PhysicalPlan, key: Expr, slot: usize) -> bool {
+    let (filter, limit) = match &mut plan.node {
+        PhysicalNode::Filter { input, .. } => return in_store(input, key, slot),
+        PhysicalNode::Project { input, exprs } => {
+            return through(key, exprs).is_some_and(|key| in_store(input, key, slot));
+        }
+        PhysicalNode::TableReader(reader) => (&mut reader.filter, &reader.limit),
+        PhysicalNode::IndexReader(reader) => (&mut reader.filter, &reader.limit),
+        _ => return false,
+    };
+    let test =
+        runtime_filter::is_in(key, Expr::Param { index: slot, field_type: runtime_filter::set_type() });
+    let can = limit.is_none() && can_run_in_store(&test);
+    if can {
+        filter.push(test);
+    }
+    can
+}
+
+/// An expression over the output of a projection as one over its input.
+fn through(key: Expr, exprs: &[Expr]) -> Option<Expr> {
+    let known = key.columns().iter().all(|column| *column < exprs.len());
+    let below = |part: Expr| match &part {
+        Expr::Column { index, .. } => exprs[*index].clone(),
+        _ => part,
+    };
+    known.then(|| key.transform(&mut |part| below(part)))
+}
+
+impl HashJoin {
+    /// Whether of the side that is not kept only rows with a partner come out.
+    pub fn reads_for_partners_only(&self) -> bool {
+        match self.kind {
+            JoinKind::Inner | JoinKind::Semi => true,
+            JoinKind::Left | JoinKind::Anti | JoinKind::Mark => !self.build_right,
+            JoinKind::Right | JoinKind::NullAwareAnti => false,
+        }
+    }
+}

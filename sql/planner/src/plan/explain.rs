@@ -1,0 +1,369 @@
+//! A plan as EXPLAIN describes it, node by node.
+
+use std::fmt::Write as _;
+
+use rutile_expr::Expr;
+
+use super::dml::{InsertSource, InsertValue};
+use super::logical::{CteRows, JoinKind, LimitClause, SortKey};
+use super::physical::{PhysicalNode, PhysicalPlan, PointKey, Stage, TableAccess};
+use super::range::{AccessConditions, RangeExpr, RangeOp};
+use super::{ApplyKind, Plan, PlanBody, SubqueryKind};
+use rutile_catalog::model::IndexInfo;
+
+/// What ANALYZE has measured of a node, all its runs together.
+#[derive(Debug, Clone, Default)]
+pub struct Measured {
+    pub rows: usize,
+    /// How often it ran.
+    pub loops: usize,
+    pub first_ms: f64,
+    pub last_ms: f64,
+    /// More about it.
+    pub text: String,
+}
+
+pub type MeasureFn<'a> = &'a dyn Fn(&PhysicalPlan) -> Option<Measured>;
+
+/// The names of the partitions that a reader visits with the values of this execution; `None` if there are none, or nobody knows.
+pub type PartitionsFn<'a> = &'a dyn Fn(&TableAccess) -> Option<String>;
+
+/// A node of a plan as EXPLAIN shows it.
+#[derive(Debug)]
+pub struct Line {
+    pub name: &'static str,
+    /// Within the plan, from 1, in the order of the lines.
+    pub serial: usize,
+    /// Estimated; `None` for what has no rows of its own.
+    pub rows: Option<f64>,
+    /// As [`MeasureFn`] gives it.
+    pub measured: Option<Measured>,
+    /// Who runs the node: the SQL server (`root`) or the stores (`store`).
+    pub task: &'static str,
+    /// The table, and the index.
+    pub object: String,
+    pub info: String,
+    pub inputs: Vec<Line>,
+}
+
+/// The plan as a tree, and after it those of its subqueries.
+pub fn describe(plan: &Plan, measure: MeasureFn<'_>, partitions: PartitionsFn<'_>) -> Vec<Line> {
+    let mut lines = Lines { measure, partitions, serial: 0, task: "root" };
+    let body = match &plan.body {
+        PlanBody::Query(query) => lines.node(query),
+        PlanBody::Insert(insert) => {
+            let name = if insert.replace { "Replace" } else { "Insert" };
+            let rows = match &insert.source {
+                InsertSource::Values(rows) => format!("rows:{}", rows.len()),
+                InsertSource::Query(_) => String::new(),
+            };
+            let query = match &insert.source {
+                InsertSource::Values(_) => None,
+                InsertSource::Query(query) => Some(&**query),
+            };
+            lines.statement(name, format!("table:{}", insert.table.name), rows, query)
+        }
+        PlanBody::Update(update) => {
+            let set = update.assignments.iter().map(|assignment| {
+                let column = &update.targets[assignment.target].table.columns[assignment.column].name;
+                match &assignment.value {
+                    InsertValue::Expr(expr) => format!("{column}={expr}"),
+                    InsertValue::Default => format!("{column}=DEFAULT"),
+                }
+            });
+            let set = set.collect::<Vec<_>>().join(", ");
+            lines.statement("Update", target_names(&update.targets), set, Some(&update.reader))
+        }
+        PlanBody::Delete(delete) => {
+            lines.statement("Delete", target_names(&delete.targets), String::new(), Some(&delete.reader))
+        }
+        PlanBody::Explain(explain) => return describe(&explain.target, measure, partitions),
+    };
+    let mut all = vec![body];
+    for cte in &plan.ctes {
+        all.push(lines.statement("CTE", format!("cte:{}", cte.name), String::new(), Some(&cte.plan)));
+    }
+    for subquery in &plan.subqueries {
+        let kind = if subquery.kind == SubqueryKind::Exists { "exists" } else { "scalar" };
+        let info = format!("{kind}, param:{}", subquery.slot);
+        all.push(lines.statement("Subquery", String::new(), info, Some(&subquery.plan)));
+    }
+    all
+}
+
+fn target_names(targets: &[super::dml::DmlTarget]) -> String {
+    targets.iter().map(|target| format!("table:{}", target.table.name)).collect::<Vec<_>>().join(", ")
+}
+
+struct Lines<'a> {
+    measure: MeasureFn<'a>,
+    partitions: PartitionsFn<'a>,
+    serial: usize,
+    task: &'static str,
+}
+
+impl Lines<'_> {
+    /// What is no operator, above the plan that it reads.
+    fn statement(
+        &mut self,
+        name: &'static str,
+        object: String,
+        info: String,
+        input: Option<&PhysicalPlan>,
+    ) -> Line {
+        self.serial += 1;
+        let serial = self.serial;
+        let inputs = input.map(|input| self.node(input)).into_iter().collect();
+        Line { name, serial, rows: None, measured: None, task: "root", object, info, inputs }
+    }
+
+    fn node(&mut self, plan: &PhysicalPlan) -> Line {
+        self.serial += 1;
+        let (serial, task) = (self.serial, self.task);
+        let (name, mut object, info) = facts(plan);
+        if let Some(partitions) = plan.access().and_then(self.partitions) {
+            let _ = write!(object, ", partition:{partitions}");
+        }
+        if matches!(plan.node, PhysicalNode::Gather(_)) {
+            self.task = "store";
+        }
+        let inputs = plan.inputs().into_iter().map(|input| self.node(input)).collect();
+        self.task = task;
+        let measured = (self.measure)(plan);
+        Line { name, serial, rows: Some(plan.rows), measured, task, object, info, inputs }
+    }
+}
+
+/// Name, access object and operator info of a node.
+fn facts(plan: &PhysicalPlan) -> (&'static str, String, String) {
+    match &plan.node {
+        PhysicalNode::PointGet(get) => (
+            "Point_Get",
+            object(&get.access, get.key.index.as_deref()),
+            joined([key(&get.key), filter(&get.filter)]),
+        ),
+        PhysicalNode::BatchPointGet(get) => {
+            let index = get.keys.first().and_then(|key| key.index.as_deref());
+            let keys = format!("keys:{}", get.keys.len());
+            ("Batch_Point_Get", object(&get.access, index), joined([keys, filter(&get.filter)]))
+        }
+        PhysicalNode::TableReader(reader) => {
+            let name = if reader.conditions.is_full() { "TableFullScan" } else { "TableRangeScan" };
+            let facts = [
+                ranges(&reader.conditions, None),
+                filter(&reader.filter),
+                order(reader.keep_order, reader.desc),
+            ];
+            (name, object(&reader.access, None), joined(facts))
+        }
+        PhysicalNode::IndexReader(reader) => {
+            let name = if reader.conditions.is_full() { "IndexFullScan" } else { "IndexRangeScan" };
+            let facts = [
+                ranges(&reader.conditions, Some(&reader.index)),
+                filter(&reader.filter),
+                order(reader.keep_order, reader.desc),
+            ];
+            (name, object(&reader.access, Some(&reader.index)), joined(facts))
+        }
+        PhysicalNode::IndexLookup(reader) => {
+            let also = reader.also.iter().map(|read| {
+                let name = read.index.as_ref().map_or("PRIMARY", |index| &index.name);
+                format!("or {name} {}", ranges(&read.conditions, read.index.as_deref()))
+            });
+            let facts = [
+                ranges(&reader.conditions, Some(&reader.index)),
+                also.collect::<Vec<_>>().join(" "),
+                filter(&reader.filter),
+                order(reader.keep_order, reader.desc),
+            ];
+            ("IndexLookUp", object(&reader.access, Some(&reader.index)), joined(facts))
+        }
+        PhysicalNode::MemTable(table) => ("MemTableScan", object(&table.access, None), filter(&table.filter)),
+        PhysicalNode::Values { rows } => ("TableDual", String::new(), format!("rows:{}", rows.len())),
+        PhysicalNode::JsonTable(table) => {
+            ("JsonTable", String::new(), format!("document:{}", table.document))
+        }
+        PhysicalNode::Window(window) => {
+            let call = |call: &super::logical::WindowCall| {
+                format!("{}({})", call.function.name, exprs(&call.function.args))
+            };
+            let calls = window.calls.iter().map(call).collect::<Vec<_>>().join(", ");
+            let partition = match window.partition_by.is_empty() {
+                true => String::new(),
+                false => format!("partition by:{}", exprs(&window.partition_by)),
+            };
+            let order = match window.order_by.is_empty() {
+                true => String::new(),
+                false => format!("order by:{}", sort_keys(&window.order_by)),
+            };
+            ("Window", String::new(), joined([format!("funcs:{calls}"), partition, order]))
+        }
+        PhysicalNode::Filter { predicates, .. } => ("Selection", String::new(), exprs(predicates)),
+        PhysicalNode::Project { exprs: list, .. } => ("Projection", String::new(), exprs(list)),
+        PhysicalNode::HashJoin(join) => {
+            let on = join.on.iter().map(|(l, r)| format!("eq({l}, {r})")).collect::<Vec<_>>().join(", ");
+            let lookup = join.lookup.as_ref().map_or_else(String::new, |lookup| {
+                format!("up to {} rows look up by:{}", lookup.rows_max, exprs(&lookup.keys))
+            });
+            (
+                if join.merges { "MergeJoin" } else { "HashJoin" },
+                String::new(),
+                joined([join_kind(join.kind).into(), format!("equal:[{on}]"), filter(&join.filter), lookup]),
+            )
+        }
+        PhysicalNode::LoopJoin(join) => {
+            ("LoopJoin", String::new(), joined([join_kind(join.kind).into(), filter(&join.filter)]))
+        }
+        PhysicalNode::IndexJoin(join) => {
+            let kind = join_kind(join.kind).to_owned();
+            (
+                "IndexJoin",
+                String::new(),
+                joined([kind, format!("outer key:{}", exprs(&join.keys)), filter(&join.filter)]),
+            )
+        }
+        PhysicalNode::Aggregate(aggregate) => {
+            let call = |call: &super::logical::AggregateCall| {
+                let distinct = if call.distinct { "distinct " } else { "" };
+                format!("{}({distinct}{})", call.name, exprs(&call.args))
+            };
+            let calls = aggregate.calls.iter().map(call).collect::<Vec<_>>().join(", ");
+            let group = match aggregate.group.is_empty() {
+                true => String::new(),
+                false => format!("group by:{}", exprs(&aggregate.group)),
+            };
+            let calls = if calls.is_empty() { calls } else { format!("funcs:{calls}") };
+            let stage = match aggregate.stage {
+                Stage::Whole => String::new(),
+                Stage::Partial => "partial".to_owned(),
+                Stage::Final => "final".to_owned(),
+            };
+            (
+                if aggregate.streams { "StreamAgg" } else { "HashAgg" },
+                String::new(),
+                joined([stage, group, calls]),
+            )
+        }
+        PhysicalNode::Sort { keys, limit, .. } => match limit {
+            Some(limit) => ("TopN", String::new(), joined([sort_keys(keys), limit_text(limit)])),
+            None => ("Sort", String::new(), sort_keys(keys)),
+        },
+        PhysicalNode::Limit { limit, .. } => ("Limit", String::new(), limit_text(limit)),
+        PhysicalNode::Union { .. } => ("Union", String::new(), String::new()),
+        PhysicalNode::Gather(gather) => {
+            let order = if gather.keep_order { "keep order:true" } else { "" };
+            ("Gather", String::new(), order.to_owned())
+        }
+        PhysicalNode::Lock(lock) => {
+            let limit = lock.limit.as_ref().map_or_else(String::new, limit_text);
+            ("SelectLock", String::new(), limit)
+        }
+        PhysicalNode::Apply(apply) => {
+            let kind = match apply.kind {
+                ApplyKind::Value(_) => "",
+                ApplyKind::Rows { optional: false } => "inner join",
+                ApplyKind::Rows { optional: true } => "left outer join",
+            };
+            ("Apply", String::new(), kind.to_owned())
+        }
+        PhysicalNode::CteRead(read) => {
+            let info = if matches!(read.rows_of, CteRows::New(_)) { "new rows" } else { "" };
+            ("CTEFullScan", format!("cte:{}", read.name), info.to_owned())
+        }
+        PhysicalNode::Recursion(recursion) => {
+            let info = if recursion.distinct { "distinct" } else { "" };
+            ("Recursion", String::new(), info.to_owned())
+        }
+    }
+}
+
+fn object(access: &TableAccess, index: Option<&IndexInfo>) -> String {
+    let table = format!("table:{}", access.alias);
+    match index {
+        None => table,
+        Some(index) => {
+            let columns = index.columns.iter().map(|c| access.table.columns[c.offset].label());
+            format!("{table}, index:{}({})", index.name, columns.collect::<Vec<_>>().join(", "))
+        }
+    }
+}
+
+fn joined<const N: usize>(parts: [String; N]) -> String {
+    parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(", ")
+}
+
+fn exprs(list: &[Expr]) -> String {
+    list.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+}
+
+fn filter(list: &[Expr]) -> String {
+    if list.is_empty() { String::new() } else { format!("filter:{}", exprs(list)) }
+}
+
+fn key(key: &PointKey) -> String {
+    let name = if key.index.is_some() { "key" } else { "handle" };
+    format!("{name}:{}", exprs(&key.values))
+}
+
+fn order(keep: bool, desc: bool) -> String {
+    let order = format!("keep order:{keep}");
+    if desc { format!("{order}, desc") } else { order }
+}
+
+fn ranges(conditions: &AccessConditions, _index: Option<&IndexInfo>) -> String {
+    if conditions.is_full() {
+        return String::new();
+    }
+    if conditions.keys.is_some() {
+        return "range:[in(outer keys)]".to_owned();
+    }
+    let columns =
+        conditions.columns.iter().map(|all| all.iter().map(range).collect::<Vec<_>>().join(" and "));
+    format!("range:[{}]", columns.collect::<Vec<_>>().join("; "))
+}
+
+fn range(condition: &RangeExpr) -> String {
+    match condition {
+        RangeExpr::Cmp { op, value } => {
+            let op = match op {
+                RangeOp::Eq => "=",
+                RangeOp::NullEq => "<=>",
+                RangeOp::Lt => "<",
+                RangeOp::Le => "<=",
+                RangeOp::Gt => ">",
+                RangeOp::Ge => ">=",
+            };
+            format!("{op}{value}")
+        }
+        RangeExpr::In(list) => format!("in({})", exprs(list)),
+        RangeExpr::IsNull => "is null".into(),
+        RangeExpr::IsNotNull => "is not null".into(),
+        RangeExpr::Like { pattern, .. } => format!("like {pattern}"),
+        RangeExpr::Or(alternatives) => {
+            let one = |all: &Vec<RangeExpr>| all.iter().map(range).collect::<Vec<_>>().join(" and ");
+            alternatives.iter().map(one).collect::<Vec<_>>().join(" or ")
+        }
+    }
+}
+
+fn join_kind(kind: JoinKind) -> &'static str {
+    match kind {
+        JoinKind::Inner => "inner join",
+        JoinKind::Left => "left outer join",
+        JoinKind::Right => "right outer join",
+        JoinKind::Semi => "semi join",
+        JoinKind::Anti => "anti semi join",
+        JoinKind::NullAwareAnti => "null-aware anti semi join",
+        JoinKind::Mark => "mark join",
+    }
+}
+
+fn sort_keys(keys: &[SortKey]) -> String {
+    let key = |key: &SortKey| if key.desc { format!("{}:desc", key.expr) } else { key.expr.to_string() };
+    keys.iter().map(key).collect::<Vec<_>>().join(", ")
+}
+
+fn limit_text(limit: &LimitClause) -> String {
+    let number = |expr: &Option<Expr>| expr.as_ref().map_or_else(|| "0".to_owned(), ToString::to_string);
+    format!("offset:{}, count:{}", number(&limit.offset), number(&limit.count))
+}

@@ -1,0 +1,363 @@
+//! ALTER TABLE's actions on columns. They name them as they were before the statement: two can change their names at once.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use rutile_expr::types::{FieldType, MysqlType};
+
+use rutile_catalog::model::{ColumnDefault, ColumnId, ColumnInfo, HandleKind, TableInfo};
+use rutile_error::{Error, Result};
+use rutile_parser::ast::{
+    AlterAction, ColumnDef, ColumnPosition, IndexColumn, IndexDef, IndexKind, IndexOptions, IndexPart,
+};
+use rutile_planner::context::StatementContext;
+
+use super::Altered;
+use super::algorithm::Way;
+use crate::ddl::definition::column;
+use crate::ddl::definition::column::BuiltColumn;
+use crate::ddl::definition::foreign_key::Definition;
+
+pub fn apply(altered: &mut Altered, action: &AlterAction, ctx: &StatementContext) -> Result<()> {
+    use AlterAction as A;
+    match action {
+        A::AddColumn { column, position } => add(altered, column, position.as_ref(), ctx),
+        A::DropColumn(name) => drop(altered, name),
+        A::ModifyColumn { column, position } => change(altered, &column.name, column, position.as_ref(), ctx),
+        A::ChangeColumn { old, column, position } => change(altered, old, column, position.as_ref(), ctx),
+        A::RenameColumn { old, new } => rename(altered, old, new),
+        A::SetDefault { column, expr, text, parenthesized } => {
+            let offset = defined_anew(altered, column)?;
+            let info = &mut altered.table.columns[offset];
+            if info.generated.is_some() {
+                return Err(Error::WrongUsage { left: "DEFAULT".into(), right: "generated column".into() });
+            }
+            info.default = column::default_of(info, expr, text, *parenthesized, &ctx.eval)?;
+            Ok(())
+        }
+        A::DropDefault(name) => {
+            let offset = defined_anew(altered, name)?;
+            altered.table.columns[offset].default = ColumnDefault::None;
+            Ok(())
+        }
+        A::ColumnVisibility { column, visible } => {
+            let offset = claim(altered, column)?;
+            altered.table.columns[offset].invisible = !visible;
+            match altered.table.columns.iter().all(|column| column.invisible) {
+                true => Err(Error::TableMustHaveVisibleColumn),
+                false => Ok(()),
+            }
+        }
+        _ => Err(Error::internal("not an action on a column")),
+    }
+}
+
+/// Where the column stands now that had this name before.
+fn place_of(altered: &Altered, name: &str) -> Option<usize> {
+    let id = altered.old.columns[altered.old.column_offset(name)?].id;
+    altered.table.columns.iter().position(|column| column.id == id)
+}
+
+/// The same, for an action that is about the column. Only one of a statement can be.
+fn claim(altered: &mut Altered, name: &str) -> Result<usize> {
+    let offset = place_of(altered, name).filter(|at| !altered.named.contains(&altered.table.columns[*at].id));
+    let offset = offset.ok_or_else(|| Error::bad_field(name, altered.old.name.clone()))?;
+    altered.named.push(altered.table.columns[offset].id);
+    Ok(offset)
+}
+
+/// The same, for a column whose definition the statement says.
+fn defined_anew(altered: &mut Altered, name: &str) -> Result<usize> {
+    let offset = claim(altered, name)?;
+    altered.defined_anew.push(altered.table.columns[offset].id);
+    Ok(offset)
+}
+
+/// In the end there must be a column, and no two may have one name.
+pub fn check_names(table: &TableInfo) -> Result<()> {
+    if table.columns.iter().all(|column| column.hidden) {
+        return Err(Error::CantRemoveAllFields);
+    }
+    let mut names = HashSet::new();
+    let shown = table.columns.iter().filter(|column| !column.hidden);
+    match shown.into_iter().find(|column| !names.insert(column.name.to_lowercase())) {
+        Some(column) => Err(Error::DupFieldName { column: column.name.clone() }),
+        None => Ok(()),
+    }
+}
+
+/// Key attributes written at the column become indexes.
+fn key_attributes(altered: &mut Altered, built: &BuiltColumn) -> Result<()> {
+    let def = |kind| IndexDef {
+        kind,
+        name: None,
+        columns: vec![IndexColumn {
+            part: IndexPart::Column { name: built.info.name.clone(), length: None },
+            desc: false,
+        }],
+        options: IndexOptions::default(),
+    };
+    if built.primary {
+        altered.store_anew(Way::Inplace);
+        altered.added_indexes.push(def(IndexKind::Primary));
+    }
+    if built.unique {
+        altered.added_indexes.push(def(IndexKind::Unique));
+    }
+    Ok(())
+}
+
+fn add(
+    altered: &mut Altered,
+    def: &ColumnDef,
+    position: Option<&ColumnPosition>,
+    ctx: &StatementContext,
+) -> Result<()> {
+    let table = &mut altered.table;
+    let id = table.next_column_id;
+    table.next_column_id = ColumnId(id.0 + 1);
+    let mut built = column::build(def, id, table.collation, &ctx.eval)?;
+    let info = &mut built.info;
+    // Where each row has a value of its own, they are stored anew.
+    let mut computed = match &info.generated {
+        Some(generated) if generated.stored => Some(Way::Copy),
+        Some(_) => Some(Way::Instant),
+        None => info.auto_increment.then_some(Way::Inplace),
+    };
+    info.origin_default = match &info.default {
+        ColumnDefault::Value(value) => ColumnDefault::Value(value.clone()),
+        ColumnDefault::Null => ColumnDefault::Null,
+        ColumnDefault::None if !info.ty.not_null => ColumnDefault::Null,
+        ColumnDefault::None => ColumnDefault::implicit(&info.ty),
+        ColumnDefault::CurrentTimestamp => {
+            let now = ctx.eval.time_zone.from_unix_micros(ctx.eval.now_micros);
+            let now = now.ok_or_else(|| Error::internal("the clock is outside the range of DATETIME"))?;
+            ColumnDefault::Value(now.format_datetime(info.ty.decimals).into_bytes())
+        }
+        ColumnDefault::Expr(_) => {
+            computed = Some(Way::Copy);
+            ColumnDefault::Null
+        }
+    };
+    table.columns.push(built.info.clone());
+    altered.places.extend(position.map(|position| (id, position.clone())));
+    if let Some(way) = computed {
+        altered.store_anew(way);
+    }
+    altered.key_definitions.extend(Definition::all_of_column(def));
+    let checks = altered.table.checks.len();
+    crate::ddl::definition::check::all_of_column(&mut altered.table, def, &ctx.eval)?;
+    if altered.table.checks.len() > checks {
+        altered.store_anew(Way::Copy);
+    }
+    key_attributes(altered, &built)
+}
+
+/// A table as those see it who come now: without what a change is adding to it, or has dropped.
+pub fn public_part(table: &TableInfo) -> TableInfo {
+    let mut table = TableInfo { change: None, ..table.clone() };
+    table.indexes.retain(|index| index.state.is_public());
+    table.foreign_keys.retain(|key| key.state.is_public());
+    retain_columns(&mut table, |column| column.state.is_public());
+    table
+}
+
+/// Leaves some columns, which no index has, out.
+fn retain_columns(table: &mut TableInfo, keeps: impl Fn(&ColumnInfo) -> bool) {
+    let handle = handle_column(table);
+    table.columns.retain(keeps);
+    renumber(table, handle);
+}
+
+/// Moves columns to where FIRST and AFTER say, by the names that they have after the statement.
+pub fn place(altered: &mut Altered) -> Result<()> {
+    let places = std::mem::take(&mut altered.places);
+    edit_columns(&mut altered.table, |columns| {
+        for (id, position) in places {
+            let Some(from) = columns.iter().position(|column| column.id == id) else { continue };
+            let column = columns.remove(from);
+            let to = match &position {
+                ColumnPosition::First => 0,
+                ColumnPosition::After(name) => {
+                    let after = columns.iter().position(|other| other.name.eq_ignore_ascii_case(name));
+                    after.ok_or_else(|| Error::bad_field(name, altered.old.name.clone()))? + 1
+                }
+            };
+            columns.insert(to, column);
+        }
+        Ok(())
+    })
+}
+
+/// Adds, removes or moves columns, and everything that counts columns follows.
+pub fn edit_columns(
+    table: &mut TableInfo,
+    edit: impl FnOnce(&mut Vec<ColumnInfo>) -> Result<()>,
+) -> Result<()> {
+    let handle = handle_column(table);
+    edit(&mut table.columns)?;
+    renumber(table, handle);
+    Ok(())
+}
+
+/// The id of the column that is the handle.
+fn handle_column(table: &TableInfo) -> Option<ColumnId> {
+    match table.handle {
+        HandleKind::Int { offset } => Some(table.columns[offset].id),
+        HandleKind::Common | HandleKind::Hidden => None,
+    }
+}
+
+/// Sets offsets anew after columns moved.
+fn renumber(table: &mut TableInfo, handle: Option<ColumnId>) {
+    let offset_of = |id: ColumnId| table.columns.iter().position(|column| column.id == id);
+    if let Some(offset) = handle.and_then(offset_of) {
+        table.handle = HandleKind::Int { offset };
+    }
+    for index in &mut table.indexes {
+        let parts =
+            index.columns.iter().map(|part| table.columns.iter().position(|column| column.id == part.column));
+        let offsets: Vec<usize> = parts.flatten().collect();
+        let index = Arc::make_mut(index);
+        for (part, offset) in index.columns.iter_mut().zip(offsets) {
+            part.offset = offset;
+        }
+    }
+}
+
+fn drop(altered: &mut Altered, name: &str) -> Result<()> {
+    if place_of(altered, name).is_none() {
+        return Err(Error::CantDropFieldOrKey { name: name.into() });
+    }
+    let offset = claim(altered, name)?;
+    let table = &mut altered.table;
+    crate::ddl::definition::check::drop_with_column(table, name)?;
+    let id = table.columns[offset].id;
+    let mut way = None;
+    let mut kept = Vec::with_capacity(table.indexes.len());
+    for index in std::mem::take(&mut table.indexes) {
+        if !index.columns.iter().any(|part| part.column == id) {
+            kept.push(index);
+        } else if index.primary {
+            way = Some(Way::Copy);
+            let mut rest = (*index).clone();
+            rest.columns.retain(|part| part.column != id);
+            if !rest.columns.is_empty() {
+                kept.push(Arc::new(rest));
+            }
+        } else {
+            if index.columns.len() > 1 {
+                way = way.max(Some(Way::Inplace));
+                let mut rest = (*index).clone();
+                rest.columns.retain(|part| part.column != id);
+                kept.push(Arc::new(rest));
+            }
+        }
+    }
+    table.indexes = kept;
+    let handle = handle_column(table).filter(|handle| *handle != id);
+    table.columns.remove(offset);
+    renumber(table, handle);
+    if way.is_some() || altered.rewrites {
+        let primary = table.primary().cloned();
+        table.handle = crate::ddl::definition::index::handle_kind(primary.as_deref(), &table.columns);
+    }
+    if let Some(way) = way {
+        altered.store_anew(way);
+    }
+    Ok(())
+}
+
+fn rename(altered: &mut Altered, old: &str, new: &str) -> Result<()> {
+    let offset = claim(altered, old)?;
+    column::check_name(new)?;
+    altered.table.columns[offset].name = new.into();
+    Ok(())
+}
+
+/// MODIFY and CHANGE: a new definition for a column that stays the same column.
+fn change(
+    altered: &mut Altered,
+    old: &str,
+    def: &ColumnDef,
+    position: Option<&ColumnPosition>,
+    ctx: &StatementContext,
+) -> Result<()> {
+    let offset = defined_anew(altered, old)?;
+    let table = &mut altered.table;
+    let before = table.columns[offset].clone();
+    let mut built = column::build(def, before.id, table.collation, &ctx.eval)?;
+    if table.primary().is_some_and(|primary| primary.columns.iter().any(|part| part.offset == offset)) {
+        if built.explicit_null {
+            return Err(Error::PrimaryCantHaveNull);
+        }
+        built.info.ty.not_null = true;
+        if built.info.default == ColumnDefault::Null {
+            built.info.default = ColumnDefault::None;
+        }
+    }
+    built.info.origin_default = before.origin_default.clone();
+    let indexed = table.indexes.iter().any(|index| index.columns.iter().any(|part| part.offset == offset));
+    let keeps = Kept::of(&before, &built.info, indexed)?;
+    table.columns[offset] = built.info.clone();
+    altered.places.extend(position.map(|position| (before.id, position.clone())));
+    match keeps {
+        Kept::All => {}
+        Kept::ButNull => altered.store_anew(Way::Inplace),
+        Kept::ButComputed => altered.store_anew(Way::Copy),
+        Kept::Nothing => altered.copy_because(super::TYPE_CHANGES),
+    }
+    key_attributes(altered, &built)
+}
+
+/// What of a column's values stays when it is defined anew.
+enum Kept {
+    All,
+    /// NULLs must go.
+    ButNull,
+    /// Its values are computed otherwise.
+    ButComputed,
+    Nothing,
+}
+
+impl Kept {
+    fn of(old: &ColumnInfo, new: &ColumnInfo, indexed: bool) -> Result<Kept> {
+        if old.is_virtual() != new.is_virtual() {
+            return Err(Error::NotForGenerated { what: "Changing the STORED status" });
+        }
+        let keeps = keeps_stored_form(old, new, indexed);
+        Ok(match (&old.generated, &new.generated) {
+            (Some(before), Some(after)) if keeps && before == after => Kept::All,
+            (Some(_), Some(_)) => Kept::ButComputed,
+            (None, None) if keeps && new.ty.not_null && !old.ty.not_null => Kept::ButNull,
+            (None, None) if keeps => Kept::All,
+            _ => Kept::Nothing,
+        })
+    }
+}
+
+/// Whether rows and index entries stay as they are but for NULLs, and every value of the old type is one of the new type.
+fn keeps_stored_form(old: &ColumnInfo, new: &ColumnInfo, indexed: bool) -> bool {
+    let (a, b) = (&old.ty, &new.ty);
+    let rank = |ty: &FieldType| {
+        use MysqlType as T;
+        [T::Tiny, T::Short, T::Int24, T::Long, T::LongLong].iter().position(|tp| *tp == ty.tp)
+    };
+    if let (Some(from), Some(to)) = (rank(a), rank(b)) {
+        return a.unsigned == b.unsigned && from <= to;
+    }
+    if a.is_string() && b.is_string() {
+        let fixed = |ty: &FieldType| ty.tp == MysqlType::Char;
+        return a.collation == b.collation
+            && a.flen <= b.flen
+            && fixed(a) == fixed(b)
+            && (!fixed(a) || a.flen == b.flen || !indexed);
+    }
+    match (a.elems.as_deref(), b.elems.as_deref()) {
+        (Some(from), Some(to)) => a.tp == b.tp && a.collation == b.collation && to.starts_with(from),
+        (None, None) => {
+            a.tp == b.tp && a.decimals == b.decimals && a.flen == b.flen && a.unsigned == b.unsigned
+        }
+        _ => false,
+    }
+}

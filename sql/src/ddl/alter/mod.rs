@@ -1,0 +1,408 @@
+//! ALTER TABLE, CREATE INDEX and DROP INDEX.
+//!
+//! The actions make a definition of the whole table as it is to be. How it gets there is the business of [`super::job`], whatever
+//! the actions are: in one step if only the description changes, in several while others write, or by storing its rows anew.
+
+pub(crate) mod algorithm;
+pub(crate) mod columns;
+pub(crate) mod indexes;
+pub(crate) mod partitions;
+pub(crate) mod references;
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use rutile_catalog::model::{
+    ColumnId, ForeignKeyInfo, IndexId, InfoSchema, SchemaState, TableInfo, TableKind,
+};
+use rutile_catalog::service::{Catalog, Ids};
+use rutile_error::{Error, Result};
+use rutile_parser::ast::{
+    AlterAction, AlterTable, ColumnPosition, CreateIndex, DropIndex, IndexDef, IndexKind, ObjectName,
+    TableConstraint, TableOption,
+};
+use rutile_planner::context::StatementContext;
+
+use self::algorithm::Way;
+use self::indexes::{
+    check_index_names, drop_foreign_key, drop_one, drop_superseded, edit_index, push_index, rename_index,
+};
+use super::definition::foreign_key;
+use super::definition::foreign_key::{Definition, Place};
+use super::definition::{
+    check, comment, create_table, generated_key, index, key_expr, partition, table_options,
+};
+use super::exclusive::when_free_unless;
+use super::job::{Rows, queue};
+use super::{access_denied, database_name, find_table, job, temporary, types};
+
+/// Why MySQL copies a table.
+pub const TYPE_CHANGES: &str = "Cannot change column type INPLACE";
+
+/// A table as an ALTER leaves it.
+pub struct Altered {
+    /// Its new foreign keys are write-only, everything else is public.
+    pub table: TableInfo,
+    pub old: Arc<TableInfo>,
+    /// As they were written; afterwards in `table`.
+    pub added_indexes: Vec<IndexDef>,
+    /// As they were written; afterwards in `table`.
+    pub key_definitions: Vec<Definition>,
+    /// Rows have to be stored anew.
+    pub rewrites: bool,
+    /// Only those of partitions that are new.
+    pub of_partitions: bool,
+    /// How MySQL goes about it.
+    pub way: Way,
+    /// Why MySQL makes a new table, where it says so.
+    pub copies: Option<&'static str>,
+    pub renamed: Option<(String, String)>,
+    /// Columns that actions were about.
+    pub named: Vec<ColumnId>,
+    /// Columns whose definitions the statement says.
+    pub defined_anew: Vec<ColumnId>,
+    /// Where columns are to stand.
+    pub places: Vec<(ColumnId, ColumnPosition)>,
+}
+
+impl Altered {
+    /// Rows have to be stored anew; `way`: what MySQL does.
+    pub fn store_anew(&mut self, way: Way) {
+        self.rewrites = true;
+        self.way = self.way.max(way);
+    }
+
+    /// MySQL makes a new table, for this reason.
+    pub fn copy_because(&mut self, reason: &'static str) {
+        self.store_anew(Way::Copy);
+        self.copies = Some(reason);
+    }
+
+    /// Whether there are indexes that were not there before.
+    pub fn adds_indexes(&self) -> bool {
+        has_others(&self.table, &self.old)
+    }
+
+    /// Whether indexes are added or dropped.
+    pub fn changes_indexes(&self) -> bool {
+        self.adds_indexes() || has_others(&self.old, &self.table)
+    }
+}
+
+fn has_others(table: &TableInfo, than: &TableInfo) -> bool {
+    let has = |id: IndexId| than.indexes.iter().any(|index| index.id == id);
+    table.indexes.iter().any(|index| !has(index.id))
+}
+
+pub async fn execute(alter: &AlterTable, ctx: &StatementContext, catalog: &Arc<Catalog>) -> Result<()> {
+    run(&alter.table, &alter.actions, ctx, catalog).await
+}
+
+pub async fn create_index(
+    create: &CreateIndex,
+    ctx: &StatementContext,
+    catalog: &Arc<Catalog>,
+) -> Result<()> {
+    let mut actions = vec![AlterAction::AddConstraint(TableConstraint::Index(create.index.clone()))];
+    actions.extend_from_slice(&create.online);
+    run(&create.table, &actions, ctx, catalog).await
+}
+
+pub async fn drop_index(drop: &DropIndex, ctx: &StatementContext, catalog: &Arc<Catalog>) -> Result<()> {
+    let action = match drop.name.eq_ignore_ascii_case(index::PRIMARY) {
+        true => AlterAction::DropPrimaryKey,
+        false => AlterAction::DropIndex(drop.name.clone()),
+    };
+    let mut actions = vec![action];
+    actions.extend_from_slice(&drop.online);
+    run(&drop.table, &actions, ctx, catalog).await
+}
+
+async fn run(
+    name: &ObjectName,
+    actions: &[AlterAction],
+    ctx: &StatementContext,
+    catalog: &Arc<Catalog>,
+) -> Result<()> {
+    if let Some(own) = temporary::find(name, ctx)? {
+        return temporary::alter(own, actions, ctx).await;
+    }
+    let database = database_name(name, ctx)?;
+    let table = base_table(&catalog.snapshot(), &database, &name.name)?;
+    let of_some = actions.iter().find_map(|action| match action {
+        AlterAction::Partition(action) if partitions::is_of_ids(&table, action) => Some(action),
+        _ => None,
+    });
+    if let Some(action) = of_some {
+        return partitions::execute(action, name, ctx, catalog).await;
+    }
+    // What is wrong with the statement itself is said before anything is changed.
+    let schema = catalog.snapshot();
+    let present = Arc::new(columns::public_part(&table));
+    let wanted = alter_table(&present, actions, Place::of(&schema, &database, ctx), ctx)?;
+    drop(schema);
+    let options = actions.iter().filter_map(|action| match action {
+        AlterAction::Option(option) => Some(option),
+        _ => None,
+    });
+    table_options::check_engines(options, None, ctx)?;
+    algorithm::check(actions, &wanted)?;
+    // A table without rows is exchanged for another one: no index has to be filled.
+    let by_rows = wanted.rewrites || wanted.adds_indexes();
+    let rows = if by_rows { Rows::of(catalog.client(), &table).await? } else { Rows::Few };
+    let begun = Mutex::new(None);
+    let queue = queue::Place::new(ctx, catalog);
+    let beginning = when_free_unless(
+        || queue.is_unwanted(),
+        ctx,
+        catalog,
+        async || {
+            let queued = queue.job();
+            let decide = |schema: &InfoSchema, ids: &mut Ids| {
+                let table = base_table(schema, &database, &name.name)?;
+                if table.change.is_some() || table.is_locked_by_others(ctx.locks) {
+                    return Err(Error::TableChanging);
+                }
+                let altered = alter_table(&table, actions, Place::of(schema, &database, ctx), ctx)?;
+                let anew = (altered.rewrites || altered.adds_indexes() && rows == Rows::None).then_some(rows);
+                let (job, changes) =
+                    job::begin(altered, queued.clone(), anew, actions, schema, ids, ctx, catalog)?;
+                *begun.lock() = Some(job);
+                Ok(changes)
+            };
+            let result = catalog.change(decide).await;
+            if matches!(result, Err(Error::TableChanging)) {
+                queue.wait(&database, &table, actions).await?;
+            }
+            result
+        },
+    );
+    if let Err(error) = beginning.await {
+        queue.leave(&error).await?;
+        return Err(error);
+    }
+    if let Some(job) = begun.into_inner() {
+        job::finish(job, ctx, catalog).await?;
+    }
+    let copied = ctx.effects.affected_rows();
+    ctx.effects.set_info(format!("Records: {copied}  Duplicates: 0  Warnings: 0"));
+    Ok(())
+}
+
+pub fn base_table(schema: &InfoSchema, database: &str, name: &str) -> Result<Arc<TableInfo>> {
+    let table = find_table(schema, database, name)?;
+    if table.kind == TableKind::System {
+        return Err(access_denied(database));
+    }
+    if table.kind == TableKind::View {
+        return Err(Error::WrongObject {
+            name: format!("{database}.{}", table.name),
+            expected: "BASE TABLE",
+        });
+    }
+    Ok(Arc::clone(table))
+}
+
+/// Applies the actions in order to a copy of the table.
+pub fn alter_table(
+    table: &Arc<TableInfo>,
+    actions: &[AlterAction],
+    place: Place<'_>,
+    ctx: &StatementContext,
+) -> Result<Altered> {
+    let mut altered = Altered {
+        table: TableInfo::clone(table),
+        old: Arc::clone(table),
+        added_indexes: Vec::new(),
+        key_definitions: Vec::new(),
+        rewrites: false,
+        of_partitions: false,
+        way: Way::Instant,
+        copies: None,
+        renamed: None,
+        named: Vec::new(),
+        defined_anew: Vec::new(),
+        places: Vec::new(),
+    };
+    for action in actions {
+        apply(&mut altered, action, ctx)?;
+    }
+    columns::place(&mut altered)?;
+    columns::check_names(&altered.table)?;
+    check_index_names(&altered.table)?;
+    add_key_exprs(&mut altered, ctx)?;
+    references::check_kept(&mut altered)?;
+    for def in std::mem::take(&mut altered.added_indexes) {
+        push_index(&mut altered.table, &def)?;
+    }
+    for definition in std::mem::take(&mut altered.key_definitions) {
+        let (key, index) = foreign_key::build(&definition, &altered.table, place)?;
+        if let Some(index) = index {
+            push_index(&mut altered.table, &index)?;
+        }
+        if let Some(key) = key {
+            foreign_key::push(&mut altered.table, ForeignKeyInfo { state: SchemaState::WriteOnly, ..key });
+        }
+    }
+    if altered.adds_indexes() {
+        drop_superseded(&mut altered.table);
+    }
+    if altered.rewrites {
+        let primary = altered.table.primary().cloned();
+        altered.table.handle = index::handle_kind(primary.as_deref(), &altered.table.columns);
+    }
+    foreign_key::check_engine(table, &altered.table, place)?;
+    generated_key::check_alter(table, &altered.table, actions, ctx)?;
+    foreign_key::follow(Some(table), &mut altered.table.clone(), place.database, place)?;
+    comment::fit(&mut altered.table, &ctx.eval)?;
+    create_table::check_table(&altered.table)?;
+    partition::check_altered(table, &mut altered, ctx)?;
+    Ok(altered)
+}
+
+/// Hidden columns come and go with the key parts whose values they have, and stand behind the others.
+fn add_key_exprs(altered: &mut Altered, ctx: &StatementContext) -> Result<()> {
+    let orphans = key_expr::orphans(&altered.table.columns, &altered.table.indexes);
+    let mut next_id = altered.table.next_column_id;
+    let mut added = std::mem::take(&mut altered.added_indexes);
+    columns::edit_columns(&mut altered.table, |columns| {
+        columns.retain(|column| !orphans.contains(&column.id));
+        for def in added.iter_mut().filter(|def| key_expr::has_any(def)) {
+            *def = key_expr::with_columns(def, columns, &mut next_id, ctx)?;
+        }
+        columns.sort_by_key(|column| column.hidden);
+        Ok(())
+    })?;
+    altered.added_indexes = added;
+    if next_id != altered.table.next_column_id {
+        altered.table.next_column_id = next_id;
+        // MySQL's own reckoning: the first ones are added in place.
+        let has_some = altered.old.columns.iter().any(|column| column.hidden);
+        altered.store_anew(if has_some { Way::Copy } else { Way::Inplace });
+    }
+    Ok(())
+}
+
+fn apply(altered: &mut Altered, action: &AlterAction, ctx: &StatementContext) -> Result<()> {
+    use AlterAction as A;
+    match action {
+        A::AddColumn { .. }
+        | A::DropColumn(_)
+        | A::ModifyColumn { .. }
+        | A::ChangeColumn { .. }
+        | A::RenameColumn { .. }
+        | A::SetDefault { .. }
+        | A::DropDefault(_)
+        | A::ColumnVisibility { .. } => columns::apply(altered, action, ctx),
+        A::AddConstraint(TableConstraint::Index(def)) => {
+            key_expr::check_kind(def)?;
+            if def.kind == IndexKind::Primary {
+                altered.store_anew(Way::Inplace);
+            }
+            altered.added_indexes.push(def.clone());
+            Ok(())
+        }
+        A::AddConstraint(TableConstraint::ForeignKey { name, index, columns, reference }) => {
+            let definition = Definition::of_table(name.as_ref(), index.as_ref(), columns, reference)?;
+            altered.key_definitions.push(definition);
+            Ok(())
+        }
+        A::AddConstraint(TableConstraint::Check { name, expr, text, enforced }) => {
+            if *enforced {
+                altered.store_anew(Way::Copy);
+            }
+            check::add(&mut altered.table, name.as_ref(), expr, text, *enforced, &ctx.eval)
+        }
+        A::AlterCheck { name, enforced } => {
+            let position = check::position(&altered.table, name).ok_or_else(|| check::missing(name))?;
+            if *enforced && !altered.table.checks[position].enforced {
+                altered.store_anew(Way::Copy);
+            }
+            altered.table.checks[position].enforced = *enforced;
+            Ok(())
+        }
+        A::DropIndex(name) => drop_one(altered, name),
+        A::DropPrimaryKey => drop_one(altered, index::PRIMARY),
+        A::DropConstraint(name) if drop_foreign_key(altered, name) => Ok(()),
+        A::DropConstraint(name) if check::position(&altered.table, name).is_some() => {
+            apply(altered, &A::DropCheck(name.clone()), ctx)
+        }
+        A::DropConstraint(name) => match altered.table.index(name).is_some_and(|index| index.unique) {
+            true => drop_one(altered, name),
+            false => Err(Error::Mysql {
+                code: 3940,
+                state: "HY000",
+                message: format!("Constraint '{name}' does not exist."),
+            }),
+        },
+        A::DropForeignKey(name) => match drop_foreign_key(altered, name) {
+            true => Ok(()),
+            false => Err(Error::CantDropFieldOrKey { name: name.clone() }),
+        },
+        A::DropCheck(name) => {
+            let position = check::position(&altered.table, name).ok_or_else(|| check::missing(name))?;
+            altered.table.checks.remove(position);
+            Ok(())
+        }
+        A::RenameIndex { old, new } => rename_index(altered, old, new),
+        A::IndexVisibility { index, visible } => {
+            if index.eq_ignore_ascii_case(index::PRIMARY) {
+                return Err(Error::DropPrimaryInvisible);
+            }
+            edit_index(altered, index, |info| info.invisible = !visible)
+        }
+        A::RenameTable(to) => {
+            create_table::check_table_name(&to.name)?;
+            let database = match &to.schema {
+                Some(schema) => schema.clone(),
+                None => ctx.schema.table_by_id(altered.old.id).map_or_else(
+                    || ctx.current_database().map(str::to_owned),
+                    |(info, _)| Ok(info.name.clone()),
+                )?,
+            };
+            altered.renamed = Some((database, to.name.clone()));
+            Ok(())
+        }
+        A::ConvertCharset { charset, collate } => convert(altered, charset, collate.as_deref()),
+        A::Option(option) => set_option(altered, option),
+        A::Partition(action) => partitions::apply(altered, action, ctx),
+        // These ask for how it is done, or for what is always so.
+        A::OrderBy(_) | A::Keys { .. } | A::Force | A::Algorithm(_) | A::Lock(_) | A::Validation(_) => Ok(()),
+    }
+}
+
+fn set_option(altered: &mut Altered, option: &TableOption) -> Result<()> {
+    let options = table_options::read(std::slice::from_ref(option), &altered.table.name)?;
+    let table = &mut altered.table;
+    if let Some(comment) = &options.comment {
+        table.comment.clone_from(comment);
+    }
+    if let Some(value) = options.auto_increment {
+        table.auto_increment = value;
+    }
+    if options.charset.is_some() || options.collate.is_some() {
+        let (charset, collate) = (options.charset.as_deref(), options.collate.as_deref());
+        // Text columns keep theirs: only columns added later get the new one.
+        table.collation = types::collation_of(charset, collate, table.collation)?;
+    }
+    options.keep(&mut table.options);
+    Ok(())
+}
+
+fn convert(altered: &mut Altered, charset: &str, collate: Option<&str>) -> Result<()> {
+    let table = &mut altered.table;
+    let mut converted = false;
+    let collation = types::collation_of(Some(charset), collate, table.collation)?;
+    table.collation = collation;
+    for column in &mut table.columns {
+        if column.ty.has_charset() && !column.ty.is_binary_string() && column.ty.collation != collation {
+            column.ty = types::with_room_for(&column.ty, collation);
+            converted = true;
+        }
+    }
+    if converted {
+        altered.copy_because(TYPE_CHANGES);
+    }
+    Ok(())
+}

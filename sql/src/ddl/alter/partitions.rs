@@ -1,0 +1,436 @@
+//! What ALTER TABLE does to partitions.
+//!
+//! Partitions come, go and change places with tables as their ids do, once nobody uses the table. What gives rows another partition stores
+//! them anew, as any change does that concerns how rows are stored.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use rutile_client::{Client, ScanOptions};
+
+use rutile_catalog::model::partition::{
+    PartitionInfo, PartitionMethod, PartitionValues, Partitioning, Written,
+};
+use rutile_catalog::model::{Access, Change, InfoSchema, TableId, TableInfo};
+use rutile_catalog::service::{Catalog, Ids};
+use rutile_catalog::table::{auto_id, row};
+use rutile_error::{Error, Result};
+use rutile_parser::ast::{ObjectName, PartitionAction, PartitionDef, PartitionNames};
+use rutile_planner::binder::{BindContext, bind_router};
+use rutile_planner::context::StatementContext;
+
+use super::algorithm::Way;
+use super::{Altered, base_table};
+use crate::ddl::definition::partition;
+use crate::ddl::definition::partition::refused;
+use crate::ddl::exclusive::{Found, exclusively, exclusively_after};
+use crate::ddl::{database_name, find_table, job};
+
+fn not_partitioned() -> Error {
+    refused(1505, "Partition management on a not partitioned table is not possible")
+}
+
+fn all_would_go() -> Error {
+    refused(1508, "Cannot remove all partitions, use DROP TABLE instead")
+}
+
+fn wrong_list(action: &str) -> Error {
+    refused(1507, format!("Error in list of partitions to {action}"))
+}
+
+fn is_by_value(partitioning: &Partitioning) -> bool {
+    matches!(partitioning.function.method, PartitionMethod::Range | PartitionMethod::List)
+}
+
+/// Changes a table's definition where its rows are stored anew.
+pub fn apply(altered: &mut Altered, action: &PartitionAction, ctx: &StatementContext) -> Result<()> {
+    use PartitionAction as A;
+    if let A::By(clause) = action {
+        altered.store_anew(Way::Copy);
+        return partition::divide(&mut altered.table, clause, ctx);
+    }
+    let mut partitioning = altered.table.partitioning.clone().ok_or_else(not_partitioned)?;
+    match action {
+        A::Remove => {
+            altered.store_anew(Way::Copy);
+            altered.table.partitioning = None;
+            return Ok(());
+        }
+        A::Rebuild(names) => {
+            // They are as they would be built.
+            return named(&partitioning, names).map(drop).ok_or_else(|| wrong_list("REBUILD"));
+        }
+        A::AddCount(_) if is_by_value(&partitioning) => {
+            let is_range = partitioning.function.method == PartitionMethod::Range;
+            let name = if is_range { "RANGE" } else { "LIST" };
+            return Err(refused(1492, format!("For {name} partitions each partition must be defined")));
+        }
+        A::AddCount(0) => return Err(refused(1514, "At least one partition must be added")),
+        A::AddCount(count) => {
+            let total = (partitioning.partitions.len() as u64).saturating_add(*count);
+            if total > partition::PARTITIONS_MAX {
+                return Err(partition::too_many());
+            }
+            for number in partitioning.partitions.len() as u64..total {
+                let info = PartitionInfo::new(format!("p{number}"), PartitionValues::None);
+                partitioning.partitions.push(info);
+            }
+            if partitioning.written == Written::Nothing {
+                partitioning.written = Written::Number;
+            }
+        }
+        A::Add(defs) => {
+            partitioning.partitions.extend(defined(&altered.table, &partitioning, defs, ctx)?);
+            partitioning.written = Written::Each;
+        }
+        A::Coalesce(_) if is_by_value(&partitioning) => {
+            return Err(refused(1509, "COALESCE PARTITION can only be used on HASH/KEY partitions"));
+        }
+        A::Coalesce(0) => return Err(refused(1515, "At least one partition must be coalesced")),
+        A::Coalesce(count) => {
+            let left = partitioning.partitions.len() as u64;
+            let left = left.checked_sub(*count).filter(|left| *left > 0).ok_or_else(all_would_go)?;
+            partitioning.partitions.truncate(left as usize);
+            if partitioning.written == Written::Nothing {
+                partitioning.written = Written::Number;
+            }
+        }
+        A::Reorganize(names, _) if names.is_empty() => {
+            if is_by_value(&partitioning) {
+                let message = "REORGANIZE PARTITION without parameters can only be used on auto-partitioned tables \
+                               using HASH PARTITIONs";
+                return Err(refused(1511, message));
+            }
+            return Ok(());
+        }
+        A::Reorganize(names, defs) => {
+            reorganize(&altered.table, &mut partitioning, names, defs, ctx)?;
+            altered.of_partitions = is_by_value(&partitioning);
+        }
+        A::Tablespace(verb) => return Err(Error::not_supported(format!("{verb} PARTITION"))),
+        A::By(_) | A::Drop(_) | A::Truncate(_) | A::Exchange { .. } | A::Maintain(..) | A::Analyze(_) => {
+            return Err(Error::internal("not a change of how rows are stored"));
+        }
+    }
+    altered.store_anew(Way::Inplace);
+    altered.table.partitioning = Some(partitioning);
+    Ok(())
+}
+
+/// New partitions, with as many subpartitions as the others have.
+fn defined(
+    table: &TableInfo,
+    partitioning: &Partitioning,
+    defs: &[PartitionDef],
+    ctx: &StatementContext,
+) -> Result<Vec<PartitionInfo>> {
+    let mut all = defs.iter().map(|def| partition::defined(table, def, ctx)).collect::<Result<Vec<_>>>()?;
+    if partitioning.sub.is_some() {
+        let each = partitioning.parts_each();
+        partition::name_subpartitions(&mut all, each);
+        if all.iter().any(|info| info.subpartitions.len() != each) {
+            return Err(refused(
+                1064,
+                "Wrong number of subpartitions defined, mismatch with previous setting",
+            ));
+        }
+    }
+    Ok(all)
+}
+
+/// Some neighbours become other partitions for the same values.
+fn reorganize(
+    table: &TableInfo,
+    partitioning: &mut Partitioning,
+    names: &[String],
+    defs: &[PartitionDef],
+    ctx: &StatementContext,
+) -> Result<()> {
+    if names.len() > partitioning.partitions.len() {
+        return Err(refused(1516, "More partitions to reorganize than there are partitions"));
+    }
+    let mut places = Vec::with_capacity(names.len());
+    for name in names {
+        let same = |info: &PartitionInfo| info.name.to_lowercase() == name.to_lowercase();
+        places.push(partitioning.partitions.iter().position(same).ok_or_else(|| wrong_list("REORGANIZE"))?);
+    }
+    places.sort_unstable();
+    places.dedup();
+    let (first, last) = (places[0], places[places.len() - 1]);
+    if places.len() != names.len() {
+        return Err(wrong_list("REORGANIZE"));
+    }
+    if !is_by_value(partitioning) && names.len() != defs.len() {
+        let message =
+            "REORGANIZE PARTITION can only be used to reorganize partitions not to change their numbers";
+        return Err(refused(1510, message));
+    }
+    let is_range = partitioning.function.method == PartitionMethod::Range;
+    if is_range && last - first + 1 != places.len() {
+        return Err(refused(1519, "When reorganizing a set of partitions they must be in consecutive order"));
+    }
+    let new = defined(table, partitioning, defs, ctx)?;
+    let (old_end, new_end) = (&partitioning.partitions[last].values, new.last().map(|info| &info.values));
+    if is_range && last + 1 < partitioning.partitions.len() && new_end != Some(old_end) {
+        let message = "Reorganize of range partitions cannot change total ranges except for last partition where it \
+                       can extend the range";
+        return Err(refused(1520, message));
+    }
+    for place in places.into_iter().rev() {
+        partitioning.partitions.remove(place);
+    }
+    partitioning.partitions.splice(first..first, new);
+    partitioning.written = Written::Each;
+    Ok(())
+}
+
+/// The places of partitions, among those with keys of their own; `None` if one is missing.
+fn named(partitioning: &Partitioning, names: &PartitionNames) -> Option<Vec<usize>> {
+    let places = match names {
+        PartitionNames::All => (0..partitioning.physical().count()).collect(),
+        PartitionNames::These(names) => {
+            let ranges: Option<Vec<Range<usize>>> =
+                names.iter().map(|name| partitioning.places_of(name)).collect();
+            ranges?.into_iter().flatten().collect()
+        }
+    };
+    Some(places)
+}
+
+/// Whether an action needs nothing but other ids: it is carried out here.
+pub fn is_of_ids(table: &TableInfo, action: &PartitionAction) -> bool {
+    match action {
+        PartitionAction::Add(_) => table.partitioning.as_ref().is_some_and(is_by_value),
+        PartitionAction::Drop(_) | PartitionAction::Truncate(_) | PartitionAction::Exchange { .. } => true,
+        _ => false,
+    }
+}
+
+/// Carries it out.
+pub async fn execute(
+    action: &PartitionAction,
+    name: &ObjectName,
+    ctx: &StatementContext,
+    catalog: &Catalog,
+) -> Result<()> {
+    let database = database_name(name, ctx)?;
+    if let PartitionAction::Exchange { partition, table, .. } = action {
+        return exchange((&database, &name.name), partition, table, ctx, catalog).await;
+    }
+    let find = |schema: &InfoSchema| Ok(vec![found(schema, &database, &name.name)?]);
+    // What is wrong with the statement is said before anybody has to wait.
+    edit(&find(&catalog.snapshot())?[0].1, action, None, ctx)?;
+    let names = (database.clone(), name.name.as_str());
+    exclusively(ctx, catalog, find, |schema, ids| {
+        let (database, table) = found(schema, &database, &name.name)?;
+        let (mut table, gone) = edit(&table, action, Some(ids), ctx)?;
+        table.change = None;
+        let mut changes = vec![Change::PutTable(database, Arc::new(table))];
+        changes.extend(gone.into_iter().map(Change::DropData));
+        let names = (names.0.as_str(), names.1);
+        Ok(job::noted(changes, "alter table partition", names, schema, ctx, catalog))
+    })
+    .await
+}
+
+fn found(schema: &InfoSchema, database: &str, name: &str) -> Result<Found> {
+    let table = base_table(schema, database, name)?;
+    let entry = schema.database(database).ok_or_else(|| Error::BadDb { db: database.to_owned() })?;
+    Ok((entry.info.id, table))
+}
+
+/// The table afterwards, and the ids whose keys are to be removed. New partitions get ids if there are any to be had.
+fn edit(
+    table: &TableInfo,
+    action: &PartitionAction,
+    ids: Option<&mut Ids>,
+    ctx: &StatementContext,
+) -> Result<(TableInfo, Vec<TableId>)> {
+    let mut table = table.clone();
+    let mut partitioning = table.partitioning.clone().ok_or_else(not_partitioned)?;
+    let mut gone = Vec::new();
+    // Places of partitions that are new.
+    let mut fresh = Vec::new();
+    match action {
+        PartitionAction::Add(defs) => {
+            let first = partitioning.physical().count();
+            partitioning.partitions.extend(defined(&table, &partitioning, defs, ctx)?);
+            partitioning.written = Written::Each;
+            fresh.extend(first..partitioning.physical().count());
+        }
+        PartitionAction::Drop(_) if !is_by_value(&partitioning) => {
+            return Err(refused(1512, "DROP PARTITION can only be used on RANGE/LIST partitions"));
+        }
+        PartitionAction::Drop(names) => {
+            for name in names {
+                let same = |info: &PartitionInfo| info.name.to_lowercase() == name.to_lowercase();
+                let place =
+                    partitioning.partitions.iter().position(same).ok_or_else(|| wrong_list("DROP"))?;
+                let each = partitioning.parts_each();
+                gone.extend((place * each..(place + 1) * each).map(|place| partitioning.at(place).id));
+                partitioning.partitions.remove(place);
+                if partitioning.partitions.is_empty() {
+                    return Err(all_would_go());
+                }
+            }
+        }
+        PartitionAction::Truncate(names) => {
+            let missing = || {
+                let known = |name: &&String| partitioning.places_of(name).is_none();
+                let partition = match names {
+                    PartitionNames::These(names) => names.iter().find(known).cloned().unwrap_or_default(),
+                    PartitionNames::All => String::new(),
+                };
+                Error::UnknownPartition { partition, table: table.name.clone() }
+            };
+            fresh = named(&partitioning, names).ok_or_else(missing)?;
+            gone.extend(fresh.iter().map(|place| partitioning.at(*place).id));
+        }
+        _ => return Err(Error::internal("not a change of partitions' ids")),
+    }
+    if let Some(ids) = ids {
+        for place in fresh {
+            partitioning.at_mut(place).id = TableId(ids.next_id());
+        }
+    }
+    table.partitioning = Some(partitioning);
+    partition::check(&table, ctx)?;
+    Ok((table, gone))
+}
+
+/// A partition and a table change places: each gets the other's rows and entries.
+async fn exchange(
+    names @ (database, name): (&str, &str),
+    partition: &str,
+    other: &ObjectName,
+    ctx: &StatementContext,
+    catalog: &Catalog,
+) -> Result<()> {
+    let other_database = database_name(other, ctx)?;
+    if ctx.schema.temporary(&other_database, &other.name).is_some() {
+        return Err(refused(
+            1733,
+            format!("Table to exchange with partition is temporary: '{}'", other.name),
+        ));
+    }
+    let find = |schema: &InfoSchema| {
+        find_table(schema, &other_database, &other.name)?;
+        let found = [found(schema, database, name)?, found(schema, &other_database, &other.name)?];
+        check_alike(&found[0].1, partition, &found[1].1)?;
+        Ok(found.to_vec())
+    };
+    let client = catalog.client();
+    let mut ids = (TableId(0), TableId(0));
+    let own = catalog.new_change(Access::None);
+    let mut last_row_id = 0;
+    let at_rest = async {
+        let schema = catalog.snapshot();
+        let found = find(&schema)?;
+        let (table, other) = (&found[0].1, &found[1].1);
+        check_rows(table, partition, other, ctx, client).await?;
+        last_row_id = auto_id::last_row_id(client, table.id).await?;
+        last_row_id = last_row_id.max(auto_id::last_row_id(client, other.id).await?);
+        Ok(())
+    };
+    exclusively_after(*own, ctx, catalog, find, at_rest, |schema, fresh| {
+        let [(database, table), (other_database, other)] = &find(schema)?[..] else {
+            return Err(Error::SchemaChanged);
+        };
+        let (mut table, mut other) = (TableInfo::clone(table), TableInfo::clone(other));
+        let changes =
+            vec![Change::ForgetTable(*database, table.id), Change::ForgetTable(*other_database, other.id)];
+        let partitioning = table.partitioning.as_mut().ok_or_else(not_partitioned)?;
+        let place = place_of(partitioning, partition).ok_or(Error::SchemaChanged)?;
+        std::mem::swap(&mut partitioning.at_mut(place).id, &mut other.id);
+        // No server has row ids in store for the new ones.
+        table.id = TableId(fresh.next_id());
+        ids = (table.id, other.id);
+        let puts = [(*database, table), (*other_database, other)];
+        let changes =
+            changes.into_iter().chain(puts.map(|(id, table)| Change::PutTable(id, Arc::new(table))));
+        let kind = "exchange partition";
+        Ok(job::noted(changes.collect(), kind, names, schema, ctx, catalog))
+    })
+    .await?;
+    for id in [ids.0, ids.1] {
+        auto_id::begin_row_ids_above(client, id, last_row_id).await?;
+    }
+    catalog.reopen(*own).await
+}
+
+fn place_of(partitioning: &Partitioning, name: &str) -> Option<usize> {
+    partitioning.places_of(name).filter(|places| places.len() == 1).map(|places| places.start)
+}
+
+/// Whether a table can take a partition's place.
+fn check_alike(table: &TableInfo, partition: &str, other: &TableInfo) -> Result<()> {
+    let partitioning = table.partitioning.as_ref().ok_or_else(not_partitioned)?;
+    if other.partitioning.is_some() {
+        let message = format!("Table to exchange with partition is partitioned: '{}'", other.name);
+        return Err(refused(1732, message));
+    }
+    if !other.foreign_keys.is_empty() {
+        let message =
+            format!("Table to exchange with partition has foreign key references: '{}'", other.name);
+        return Err(refused(1740, message));
+    }
+    let places = partitioning.places_of(partition).ok_or_else(|| Error::UnknownPartition {
+        partition: partition.to_owned(),
+        table: table.name.clone(),
+    })?;
+    if places.len() != 1 {
+        return Err(refused(1734, "Subpartitioned table, use subpartition instead of partition"));
+    }
+    let columns = |table: &TableInfo| -> Vec<_> {
+        table.columns.iter().map(|column| (column.name.to_lowercase(), column.ty.clone())).collect()
+    };
+    let indexes = |table: &TableInfo| -> Vec<_> {
+        let parts = |index: &Arc<rutile_catalog::model::IndexInfo>| -> Vec<_> {
+            index.columns.iter().map(|part| (part.offset, part.prefix, part.desc)).collect()
+        };
+        table.indexes.iter().map(|index| (index.name.to_lowercase(), index.unique, parts(index))).collect()
+    };
+    if columns(table) != columns(other)
+        || indexes(table) != indexes(other)
+        || table.engine() != other.engine()
+    {
+        return Err(refused(1736, "Tables have different definitions"));
+    }
+    // Rows and entries are stored under these.
+    let ids = |table: &TableInfo| {
+        let columns: Vec<_> = table.columns.iter().map(|column| column.id).collect();
+        (columns, table.indexes.iter().map(|index| index.id).collect::<Vec<_>>())
+    };
+    match ids(table) == ids(other) {
+        true => Ok(()),
+        false => Err(Error::not_supported(
+            "EXCHANGE PARTITION with a table whose columns or indexes came in another order; CREATE TABLE … LIKE makes one",
+        )),
+    }
+}
+
+/// Whether all rows of a table belong to a partition.
+async fn check_rows(
+    table: &TableInfo,
+    partition: &str,
+    other: &TableInfo,
+    ctx: &StatementContext,
+    client: &Client,
+) -> Result<()> {
+    let names = BindContext { statement: ctx, param_types: &[] };
+    let router = bind_router(table, names)?.ok_or_else(not_partitioned)?;
+    let place = table.partitioning.as_ref().and_then(|partitioning| place_of(partitioning, partition));
+    let snapshot = client.snapshot(client.timestamp().await?);
+    let mut scanner = snapshot.scan(row::row_range(other.id), ScanOptions::default());
+    while let Some(page) = scanner.next_page().await? {
+        ctx.check_cancelled()?;
+        for pair in page {
+            let handle = row::handle_of_row_key(other, &pair.key)?;
+            let values = row::decode_row(&ctx.eval, other, &handle, &pair.value)?;
+            if router.place_of(&ctx.eval, table, &values).ok() != place {
+                return Err(refused(1737, "Found a row that does not match the partition"));
+            }
+        }
+    }
+    Ok(())
+}

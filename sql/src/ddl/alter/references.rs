@@ -1,0 +1,68 @@
+//! What expressions in a table's definition refer to, when the table is altered.
+
+use super::Altered;
+use super::algorithm::Way;
+use crate::ddl::definition::{default_expr, expression, generated};
+use rutile_catalog::model::{ColumnId, TableInfo};
+use rutile_error::{Error, Result};
+
+fn id(table: &TableInfo, name: &str) -> Option<ColumnId> {
+    table.column_offset(name).map(|offset| table.columns[offset].id)
+}
+
+/// Whether rows are computed or judged by `DEFAULT(column)`, and that is another one now.
+fn reads_changed_default(old: &TableInfo, new: &TableInfo) -> Result<bool> {
+    let computed = new.columns.iter().filter_map(|column| Some(&column.generated.as_ref()?.expr));
+    let checked = new.checks.iter().filter(|check| check.enforced).map(|check| &check.expr);
+    let default =
+        |table: &TableInfo, name: &str| table.column(name).map(|(_, column)| column.default.clone());
+    for text in computed.chain(checked) {
+        let names = expression::defaults_of(&rutile_parser::parse_expr(text)?);
+        if names.iter().any(|name| default(old, name) != default(new, name)) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Columns that expressions name stay the same under their names, unless the statement says the expression anew.
+pub fn check_kept(altered: &mut Altered) -> Result<()> {
+    let (old, new) = (altered.old.clone(), &altered.table);
+    let moved = |names: Vec<String>| names.into_iter().find(|name| id(&old, name) != id(new, name));
+    for check in &old.checks {
+        if !new.checks.contains(check) {
+            continue;
+        }
+        if let Some(name) = moved(expression::references(&check.expr)?) {
+            let message = format!(
+                "Check constraint '{}' uses column '{name}', hence column cannot be dropped or renamed.",
+                check.name
+            );
+            return Err(Error::Mysql { code: 3959, state: "HY000", message });
+        }
+    }
+    let mut recomputed = reads_changed_default(&old, new)?;
+    for before in &old.columns {
+        let Some(column) = new.columns.iter().find(|column| column.id == before.id) else { continue };
+        let is_anew = altered.defined_anew.contains(&column.id);
+        if let Some(name) = moved(generated::references(before)?) {
+            match (is_anew, column.hidden) {
+                // The same text may mean another column now.
+                (true, _) => recomputed = true,
+                (false, true) => return Err(Error::KeyPartNeedsColumn { column: name }),
+                (false, false) => return Err(Error::GeneratedNeedsColumn { column: name }),
+            }
+        }
+        if let Some(name) = moved(default_expr::references(before)?).filter(|_| !is_anew) {
+            let message = format!(
+                "Column '{name}' of table '{}' has a default value expression dependency and cannot be dropped or renamed.",
+                old.name
+            );
+            return Err(Error::Mysql { code: 3766, state: "HY000", message });
+        }
+    }
+    if recomputed {
+        altered.store_anew(Way::Copy);
+    }
+    Ok(())
+}

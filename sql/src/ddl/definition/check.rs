@@ -1,0 +1,101 @@
+//! CHECK constraints in CREATE and ALTER TABLE.
+
+use rutile_expr::EvalContext;
+
+use rutile_catalog::model::{CheckInfo, TableInfo};
+use rutile_error::{Error, Result};
+use rutile_parser::{IDENT_LENGTH_MAX, ast};
+
+use super::expression;
+
+fn refused(code: u16, message: String) -> Error {
+    Error::Mysql { code, state: "HY000", message }
+}
+
+/// Adds a constraint to a table's description.
+pub fn add(
+    table: &mut TableInfo,
+    name: Option<&String>,
+    expr: &ast::Expr,
+    text: &str,
+    enforced: bool,
+    ctx: &EvalContext,
+) -> Result<()> {
+    let name = name.cloned().map_or_else(|| generated_name(table), Ok)?;
+    if position(table, &name).is_some() {
+        return Err(refused(3822, format!("Duplicate check constraint name '{name}'.")));
+    }
+    for column in expr.column_names() {
+        if table.column_offset(&column.name).is_none() {
+            return Err(Error::bad_field(&column.name, format!("check constraint {name} expression")));
+        }
+    }
+    if let Some(function) = disallowed(expr) {
+        let message = format!("An expression of a check constraint '{name}' contains disallowed function");
+        return Err(refused(3814, format!("{message}{function}.")));
+    }
+    let charset = ctx.connection_collation.charset().name();
+    let expr = expr.canonical(charset).unwrap_or_else(|| text.to_owned());
+    table.checks.push(CheckInfo { name, expr, enforced });
+    table.checks.sort_by_key(|check| check.name.to_lowercase());
+    Ok(())
+}
+
+/// The constraints in a column's definition.
+pub fn all_of_column(table: &mut TableInfo, def: &ast::ColumnDef, ctx: &EvalContext) -> Result<()> {
+    for option in &def.options {
+        if let ast::ColumnOption::Check { name, expr, text, enforced } = option {
+            add(table, name.as_ref(), expr, text, *enforced, ctx)?;
+        }
+    }
+    Ok(())
+}
+
+/// What is not the same for every evaluation, or looks at more than the row.
+fn disallowed(expr: &ast::Expr) -> Option<String> {
+    if expression::has_subquery(expr) || expression::has_variable(expr) {
+        return Some(String::new());
+    }
+    expression::changing_function(expr).map(|name| format!(": {name}"))
+}
+
+/// `t_chk_2`
+fn generated_name(table: &TableInfo) -> Result<String> {
+    let prefix = format!("{}_chk_", table.name.to_lowercase());
+    let number = |check: &CheckInfo| check.name.to_lowercase().strip_prefix(&prefix)?.parse::<u64>().ok();
+    let last = table.checks.iter().filter_map(number).max().unwrap_or(0);
+    let name = format!("{}_chk_{}", table.name, last + 1);
+    if name.chars().count() > IDENT_LENGTH_MAX { Err(Error::TooLongIdent { name }) } else { Ok(name) }
+}
+
+/// The constraints of a table that is made like another one are named after it.
+pub fn name_anew(table: &mut TableInfo) -> Result<()> {
+    for check in std::mem::take(&mut table.checks) {
+        table.checks.push(CheckInfo { name: generated_name(table)?, ..check });
+    }
+    table.checks.sort_by_key(|check| check.name.to_lowercase());
+    Ok(())
+}
+
+/// Where the constraint of this name stands.
+pub fn position(table: &TableInfo, name: &str) -> Option<usize> {
+    table.checks.iter().position(|check| check.name.eq_ignore_ascii_case(name))
+}
+
+/// The error of a name that no constraint has.
+pub fn missing(name: &str) -> Error {
+    refused(3821, format!("Check constraint '{name}' is not found in the table."))
+}
+
+/// A column goes, and with it the constraints that read no other.
+pub fn drop_with_column(table: &mut TableInfo, column: &str) -> Result<()> {
+    let mut kept = Vec::with_capacity(table.checks.len());
+    for check in std::mem::take(&mut table.checks) {
+        let names = expression::references(&check.expr)?;
+        if names.is_empty() || !names.iter().all(|name| name.eq_ignore_ascii_case(column)) {
+            kept.push(check);
+        }
+    }
+    table.checks = kept;
+    Ok(())
+}

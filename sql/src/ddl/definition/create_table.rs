@@ -1,0 +1,257 @@
+//! CREATE TABLE: from the syntax tree to a [`TableInfo`]. Decides only; nothing is written here.
+
+use std::sync::Arc;
+
+use rutile_expr::types::Collation;
+
+use rutile_catalog::model::{
+    ColumnId, ColumnInfo, HandleKind, IndexId, IndexInfo, SchemaState, TableId, TableInfo, TableKind,
+};
+use rutile_catalog::service::now_ms;
+use rutile_error::{Error, Result};
+use rutile_parser::ast::{
+    CreateTable, IndexColumn, IndexDef, IndexKind, IndexOptions, IndexPart, TableConstraint,
+};
+use rutile_planner::context::StatementContext;
+
+use super::column::{self, BuiltColumn};
+use super::foreign_key::{self, Definition, Place};
+use super::{check, comment, generated_key, index, key_expr, partition, table_options};
+use crate::ddl::types;
+
+const COLUMNS_MAX: usize = 1017;
+const ROW_BYTES_MAX: usize = 65_535;
+
+/// Builds the table. `database` is the database's collation; the id is given by the caller.
+pub fn build(create: &CreateTable, database: Collation, ctx: &StatementContext) -> Result<TableInfo> {
+    build_with(create, &[], database, ctx)
+}
+
+/// The same, with the columns of the query behind it: they come last, as the statement itself defines them where it does.
+pub fn build_with(
+    create: &CreateTable,
+    selected: &[ColumnInfo],
+    database: Collation,
+    ctx: &StatementContext,
+) -> Result<TableInfo> {
+    let create = &*generated_key::with_key(create, ctx)?;
+    check_table_name(&create.name.name)?;
+    let mut given = vec![table_options::default_engine(create.temporary, ctx)?];
+    given.extend_from_slice(&create.options);
+    let options = table_options::read(&given, &create.name.name)?;
+    let collation = types::collation_of(options.charset.as_deref(), options.collate.as_deref(), database)?;
+    let mut columns: Vec<BuiltColumn> = Vec::with_capacity(create.columns.len() + selected.len());
+    for def in &create.columns {
+        check_new_name(&columns, &def.name)?;
+        columns.push(column::build(def, ColumnId(0), collation, &ctx.eval)?);
+    }
+    let own = columns.len();
+    let mut kept = 0;
+    for column in selected {
+        check_new_name(&columns[own - kept..], &column.name)?;
+        let same = |own: &BuiltColumn| own.info.name.to_lowercase() == column.name.to_lowercase();
+        let placed = match columns[..own - kept].iter().position(same) {
+            Some(position) => {
+                kept += 1;
+                columns.remove(position)
+            }
+            None => BuiltColumn::plain(column.clone()),
+        };
+        columns.push(placed);
+    }
+    for (position, column) in columns.iter_mut().enumerate() {
+        column.info.id = ColumnId(position as i64 + 1);
+    }
+    if columns.is_empty() {
+        return Err(Error::TableMustHaveVisibleColumn);
+    }
+    if columns.len() > COLUMNS_MAX {
+        return Err(Error::TooManyFields);
+    }
+    let defs = index_defs(create, &columns)?;
+    make_primary_not_null(&mut columns, &defs)?;
+    let mut next_column_id = ColumnId(columns.len() as i64 + 1);
+    let mut columns: Vec<_> = columns.into_iter().map(|column| column.info).collect();
+    if columns.iter().all(|column| column.invisible) {
+        return Err(Error::TableMustHaveVisibleColumn);
+    }
+    let with_columns = |def: &IndexDef| key_expr::with_columns(def, &mut columns, &mut next_column_id, ctx);
+    let defs = defs.iter().map(with_columns).collect::<Result<Vec<_>>>()?;
+    let indexes = build_indexes(&defs, &columns)?;
+    let mut table = TableInfo {
+        id: TableId(0),
+        name: create.name.name.clone(),
+        kind: TableKind::Base,
+        handle: HandleKind::Hidden,
+        next_column_id,
+        next_index_id: IndexId(indexes.len() as i64 + 1),
+        columns,
+        indexes,
+        collation,
+        comment: options.comment.clone().unwrap_or_default(),
+        auto_increment: options.auto_increment.unwrap_or(0),
+        checks: Vec::new(),
+        foreign_keys: Vec::new(),
+        options: Vec::new(),
+        view: None,
+        partitioning: None,
+        create_time_ms: now_ms(),
+        version: 0,
+        change: None,
+        locks: Vec::new(),
+    };
+    options.keep(&mut table.options);
+    table.handle = index::handle_kind(table.primary().map(|primary| &**primary), &table.columns);
+    for def in &create.columns {
+        check::all_of_column(&mut table, def, &ctx.eval)?;
+    }
+    for constraint in &create.constraints {
+        if let TableConstraint::Check { name, expr, text, enforced } = constraint {
+            check::add(&mut table, name.as_ref(), expr, text, *enforced, &ctx.eval)?;
+        }
+    }
+    comment::fit(&mut table, &ctx.eval)?;
+    check_table(&table)?;
+    if let Some(clause) = &create.partition {
+        if create.temporary {
+            return Err(partition::no_temporary());
+        }
+        partition::divide(&mut table, clause, ctx)?;
+    }
+    Ok(table)
+}
+
+fn check_new_name(columns: &[BuiltColumn], name: &str) -> Result<()> {
+    let same = |other: &BuiltColumn| other.info.name.to_lowercase() == name.to_lowercase();
+    if columns.iter().any(same) { Err(Error::DupFieldName { column: name.into() }) } else { Ok(()) }
+}
+
+/// Adds the foreign keys that the statement states, and the indexes they need.
+pub fn add_foreign_keys(table: &mut TableInfo, create: &CreateTable, place: Place<'_>) -> Result<()> {
+    let mut definitions: Vec<Definition> =
+        create.columns.iter().flat_map(Definition::all_of_column).collect();
+    for constraint in &create.constraints {
+        if let TableConstraint::ForeignKey { name, index, columns, reference } = constraint {
+            definitions.push(Definition::of_table(name.as_ref(), index.as_ref(), columns, reference)?);
+        }
+    }
+    for definition in &definitions {
+        let (key, index) = foreign_key::build(definition, table, place)?;
+        if let Some(index) = index {
+            crate::ddl::alter::indexes::push_index(table, &index)?;
+        }
+        key.into_iter().for_each(|key| foreign_key::push(table, key));
+    }
+    Ok(())
+}
+
+/// Names of tables may not end in blanks or be empty.
+pub fn check_table_name(name: &str) -> Result<()> {
+    if name.is_empty() || name.ends_with(' ') || name.contains('\0') {
+        return Err(Error::WrongTableName { table: name.into() });
+    }
+    Ok(())
+}
+
+/// Indexes in the order MySQL names them: those of columns first, then those of the table.
+fn index_defs(create: &CreateTable, columns: &[BuiltColumn]) -> Result<Vec<IndexDef>> {
+    let of_column = |kind, name: &str| IndexDef {
+        kind,
+        name: None,
+        columns: vec![IndexColumn {
+            part: IndexPart::Column { name: name.into(), length: None },
+            desc: false,
+        }],
+        options: IndexOptions::default(),
+    };
+    let mut defs = Vec::new();
+    for column in columns {
+        if column.primary {
+            defs.push(of_column(IndexKind::Primary, &column.info.name));
+        }
+        if column.unique {
+            defs.push(of_column(IndexKind::Unique, &column.info.name));
+        }
+    }
+    for constraint in &create.constraints {
+        if let TableConstraint::Index(def) = constraint {
+            defs.push(def.clone());
+        }
+    }
+    if defs.iter().filter(|def| def.kind == IndexKind::Primary).count() > 1 {
+        return Err(Error::MultiplePrimaryKey);
+    }
+    if defs.len() > index::KEYS_MAX {
+        return Err(Error::TooManyKeys { max: index::KEYS_MAX });
+    }
+    Ok(defs)
+}
+
+/// The columns of the primary key become NOT NULL.
+fn make_primary_not_null(columns: &mut [BuiltColumn], defs: &[IndexDef]) -> Result<()> {
+    let Some(primary) = defs.iter().find(|def| def.kind == IndexKind::Primary) else { return Ok(()) };
+    for part in &primary.columns {
+        let IndexPart::Column { name, .. } = &part.part else { continue };
+        let Some(column) = columns.iter_mut().find(|c| c.info.name.to_lowercase() == name.to_lowercase())
+        else {
+            continue;
+        };
+        if column.explicit_null {
+            return Err(Error::PrimaryCantHaveNull);
+        }
+        column.info.ty.not_null = true;
+        if column.info.default == rutile_catalog::model::ColumnDefault::Null {
+            column.info.default = rutile_catalog::model::ColumnDefault::None;
+        }
+    }
+    Ok(())
+}
+
+fn build_indexes(
+    defs: &[IndexDef],
+    columns: &[rutile_catalog::model::ColumnInfo],
+) -> Result<Vec<Arc<IndexInfo>>> {
+    let mut indexes: Vec<Arc<IndexInfo>> = Vec::with_capacity(defs.len());
+    // Names that were given come first, so that generated ones avoid them.
+    let given: Vec<&str> = defs.iter().filter_map(|def| def.name.as_deref()).collect();
+    for (position, def) in defs.iter().enumerate() {
+        let named = def.name.is_some();
+        let taken = |name: &str| {
+            indexes.iter().any(|index: &Arc<IndexInfo>| index.name.eq_ignore_ascii_case(name))
+                || (!named && given.iter().any(|other| other.eq_ignore_ascii_case(name)))
+        };
+        let index = index::build(def, IndexId(position as i64 + 1), columns, taken)?;
+        indexes.push(Arc::new(index));
+    }
+    index::sort(&mut indexes, columns);
+    Ok(indexes)
+}
+
+/// What must hold of a table as a whole.
+pub fn check_table(table: &TableInfo) -> Result<()> {
+    super::default_expr::check(table)?;
+    super::generated::check(table)?;
+    let mut autos = table.columns.iter().enumerate().filter(|(_, column)| column.auto_increment);
+    if let Some((offset, _)) = autos.next() {
+        let keyed = table.indexes.iter().any(|index| {
+            index.state == SchemaState::Public
+                && index.columns.first().is_some_and(|part| part.offset == offset)
+        });
+        if autos.next().is_some() || !keyed {
+            return Err(Error::WrongAutoKey);
+        }
+    }
+    let bytes: usize = table
+        .columns
+        .iter()
+        .filter(|column| !column.ty.is_blob())
+        .map(|column| {
+            let bytes = index::part_bytes(column, None);
+            bytes + if column.ty.is_string() { if bytes > 255 { 2 } else { 1 } } else { 0 }
+        })
+        .sum();
+    if bytes > ROW_BYTES_MAX {
+        return Err(Error::TooBigRowSize { max: ROW_BYTES_MAX });
+    }
+    Ok(())
+}

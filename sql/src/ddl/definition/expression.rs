@@ -1,0 +1,182 @@
+//! Expressions that a table keeps: what they may be, and their stored text.
+
+use rutile_expr::EvalContext;
+
+use rutile_error::{Error, Result};
+use rutile_parser::ast;
+use rutile_parser::ast::Expr as E;
+
+/// What an expression is part of, with its name.
+#[derive(Clone, Copy)]
+pub enum Owner<'a> {
+    /// `DEFAULT (expression)` of this column.
+    Default(&'a str),
+    /// The value of this generated column.
+    Generated(&'a str),
+    /// A key part of this index.
+    KeyPart(&'a str),
+}
+
+/// Functions that do something, or that look at what is not written with the row.
+const OF_THE_STATEMENT: [&str; 17] = [
+    "benchmark",
+    "found_rows",
+    "get_lock",
+    "is_free_lock",
+    "is_used_lock",
+    "last_insert_id",
+    "load_file",
+    "match",
+    "master_pos_wait",
+    "release_all_locks",
+    "release_lock",
+    "row_count",
+    "sleep",
+    "source_pos_wait",
+    "updatexml",
+    "values",
+    "version",
+];
+
+/// Functions that give another value at another time, or to another user.
+const OF_THE_MOMENT: [&str; 20] = [
+    "connection_id",
+    "curdate",
+    "current_role",
+    "current_user",
+    "curtime",
+    "database",
+    "now",
+    "rand",
+    "random_bytes",
+    "roles_graphml",
+    "statement_digest",
+    "statement_digest_text",
+    "sysdate",
+    "unix_timestamp",
+    "user",
+    "utc_date",
+    "utc_time",
+    "utc_timestamp",
+    "uuid",
+    "uuid_short",
+];
+
+/// The first function of an expression that has not the same value whenever it is computed, by its usual name.
+pub fn changing_function(expr: &ast::Expr) -> Option<String> {
+    let is_one = |name: &str| OF_THE_STATEMENT.contains(&name) || OF_THE_MOMENT.contains(&name);
+    functions(expr).into_iter().find(|name| is_one(name))
+}
+
+/// The columns that a stored expression depends on, by their values or by their defaults.
+pub fn references(text: &str) -> Result<Vec<String>> {
+    let expr = rutile_parser::parse_expr(text)?;
+    Ok(expr.column_names().into_iter().map(|name| name.name.clone()).chain(defaults_of(&expr)).collect())
+}
+
+/// The columns of `DEFAULT(column)`.
+pub fn defaults_of(expr: &ast::Expr) -> Vec<String> {
+    let mut names = Vec::new();
+    expr.any(&mut |part| {
+        if let E::Default(Some(column)) = part {
+            names.push(column.name.clone());
+        }
+        false
+    });
+    names
+}
+
+/// Whether an expression holds a query.
+pub fn has_subquery(expr: &ast::Expr) -> bool {
+    expr.any(&mut |part| {
+        matches!(part, E::Subquery(_) | E::Exists(_) | E::InSubquery { .. } | E::Quantified { .. })
+    })
+}
+
+/// Whether an expression reads or assigns variables.
+pub fn has_variable(expr: &ast::Expr) -> bool {
+    expr.any(&mut |part| matches!(part, E::UserVar(_) | E::SystemVar { .. } | E::Assign { .. }))
+}
+
+impl Owner<'_> {
+    /// `codes`: of a default, a generated column, a key part.
+    fn refused(self, codes: [u16; 3], rest: &str) -> Error {
+        let (code, message) = match self {
+            Owner::Default(name) => (codes[0], format!("Default value expression of column '{name}' {rest}")),
+            Owner::Generated(name) => (codes[1], format!("Expression of generated column '{name}' {rest}")),
+            Owner::KeyPart(name) => (codes[2], format!("Expression of functional index '{name}' {rest}")),
+        };
+        Error::Mysql { code, state: "HY000", message }
+    }
+
+    fn disallows(self, function: &str) -> Error {
+        match self {
+            // MySQL does not name it here.
+            Owner::KeyPart(_) => self.refused([0, 0, 3758], "contains a disallowed function."),
+            _ => self.refused([3770, 3763, 0], &format!("contains a disallowed function: {function}.")),
+        }
+    }
+
+    fn name(&self) -> &str {
+        match self {
+            Owner::Default(name) | Owner::Generated(name) | Owner::KeyPart(name) => name,
+        }
+    }
+
+    fn allows(self, function: &str) -> bool {
+        match self {
+            Owner::Default(_) => !OF_THE_STATEMENT.contains(&function),
+            Owner::Generated(_) | Owner::KeyPart(_) => {
+                !OF_THE_STATEMENT.contains(&function) && !OF_THE_MOMENT.contains(&function)
+            }
+        }
+    }
+}
+
+/// The stored text of an expression: its canonical form, or the source where there is none.
+pub fn stored(owner: Owner<'_>, expr: &ast::Expr, source: &str, ctx: &EvalContext) -> Result<String> {
+    if has_variable(expr) {
+        // MySQL says so of generated columns, too.
+        let message = format!(
+            "Default value expression of column '{}' cannot refer user or system variables.",
+            owner.name()
+        );
+        return Err(Error::Mysql { code: 3772, state: "HY000", message });
+    }
+    if has_subquery(expr) {
+        return Err(owner.refused([3769, 3102, 3758], "contains a disallowed function."));
+    }
+    if matches!(expr, E::Row(_)) {
+        return Err(owner.refused([3771, 3764, 3800], "cannot refer to a row value."));
+    }
+    for name in functions(expr) {
+        if rutile_expr::agg::is_aggregate(&name) {
+            let message = "Invalid use of group function".to_owned();
+            return Err(Error::Mysql { code: 1111, state: "HY000", message });
+        }
+        let known = rutile_expr::registry::exists(&name);
+        if !known || !owner.allows(&name) {
+            let known = known || OF_THE_STATEMENT.contains(&name.as_str());
+            return Err(owner.disallows(&if known { name } else { format!("`{name}`") }));
+        }
+    }
+    let charset = ctx.connection_collation.charset().name();
+    Ok(expr.canonical(charset).unwrap_or_else(|| source.to_owned()))
+}
+
+/// Names of the functions called, in lower case; of several names for one function the usual one.
+fn functions(expr: &ast::Expr) -> Vec<String> {
+    let mut found = Vec::new();
+    expr.any(&mut |part| {
+        let name = match part {
+            E::Function(function) => function.name.to_lowercase(),
+            E::Values(_) => "values".to_owned(),
+            E::Match { .. } => "match".to_owned(),
+            _ => return false,
+        };
+        let known = rutile_expr::registry::lookup(&name);
+        found.push(known.map_or(name, |entry| entry.function.name.to_owned()));
+        false
+    });
+    found
+}

@@ -1,0 +1,435 @@
+//! Foreign keys in CREATE, ALTER, RENAME and DROP TABLE. How writes heed them is in [`rutile_catalog::table::foreign_key`].
+
+use std::sync::Arc;
+
+use rutile_expr::types::FieldType;
+
+use rutile_catalog::model::{
+    Change, ColumnId, ForeignKeyInfo, IndexInfo, InfoSchema, ReferenceAction, SchemaState, TableId, TableInfo,
+};
+use rutile_catalog::table::foreign_key::name_of;
+use rutile_error::{Error, Result};
+use rutile_parser::ast;
+use rutile_parser::ast::{IndexColumn, IndexDef, IndexKind, IndexOptions, IndexPart, Reference};
+use rutile_planner::context::StatementContext;
+
+/// A foreign key as it is written, at a column or for the table.
+#[derive(Clone)]
+pub struct Definition {
+    name: Option<String>,
+    index: Option<String>,
+    columns: Vec<String>,
+    reference: Reference,
+}
+
+impl Definition {
+    /// `column … REFERENCES …`
+    pub fn of_column(column: &str, reference: &Reference) -> Definition {
+        Definition { name: None, index: None, columns: vec![column.to_owned()], reference: reference.clone() }
+    }
+
+    /// `[CONSTRAINT name] FOREIGN KEY [index] (columns) REFERENCES …`
+    pub fn of_table(
+        name: Option<&String>,
+        index: Option<&String>,
+        columns: &[IndexColumn],
+        reference: &Reference,
+    ) -> Result<Definition> {
+        let columns = names(columns)?;
+        Ok(Definition { name: name.cloned(), index: index.cloned(), columns, reference: reference.clone() })
+    }
+
+    /// The keys of a column's definition.
+    pub fn all_of_column(def: &ast::ColumnDef) -> impl Iterator<Item = Definition> {
+        def.options.iter().filter_map(|option| match option {
+            ast::ColumnOption::References(reference) => Some(Definition::of_column(&def.name, reference)),
+            _ => None,
+        })
+    }
+}
+
+fn names(columns: &[IndexColumn]) -> Result<Vec<String>> {
+    let name = |column: &IndexColumn| match &column.part {
+        IndexPart::Column { name, .. } => Ok(name.clone()),
+        IndexPart::Expr { .. } => Err(Error::not_supported("an expression in a foreign key")),
+    };
+    columns.iter().map(name).collect()
+}
+
+/// Where a table stands while its keys are looked at.
+#[derive(Clone, Copy)]
+pub struct Place<'a> {
+    pub schema: &'a InfoSchema,
+    pub database: &'a str,
+    /// `foreign_key_checks`
+    pub checks: bool,
+}
+
+impl<'a> Place<'a> {
+    /// For a table of this database.
+    pub fn of(schema: &'a InfoSchema, database: &'a str, ctx: &StatementContext) -> Place<'a> {
+        Place { schema, database, checks: ctx.settings.foreign_key_checks }
+    }
+
+    fn is(&self, table: &TableInfo, database: &str, name: &str) -> bool {
+        self.database.eq_ignore_ascii_case(database) && table.name.eq_ignore_ascii_case(name)
+    }
+}
+
+/// What a definition makes: the key, if the table's engine has any, and the index it needs if the table has none that serves.
+pub fn build(
+    def: &Definition,
+    table: &TableInfo,
+    place: Place<'_>,
+) -> Result<(Option<ForeignKeyInfo>, Option<IndexDef>)> {
+    let name = match &def.name {
+        Some(name) => name.clone(),
+        None => generated_name(table),
+    };
+    check_name_free(&name, table, place)?;
+    let mut columns: Vec<ColumnId> = Vec::with_capacity(def.columns.len());
+    for column in &def.columns {
+        let offset = table.column_offset(column);
+        let offset = offset.ok_or_else(|| Error::KeyColumnMissing { column: column.clone() })?;
+        columns.push(table.columns[offset].id);
+    }
+    let serves = |index: &Arc<IndexInfo>| index.serves_foreign_key(&columns);
+    let index = (!table.indexes.iter().any(serves)).then(|| index_for(def, table));
+    if !table.has_foreign_keys() {
+        return Ok((None, index));
+    }
+    let reference = &def.reference;
+    let parent_database = reference.table.schema.clone().unwrap_or_else(|| place.database.to_owned());
+    let parent_name = reference.table.name.clone();
+    let parent = match place.is(table, &parent_database, &parent_name) {
+        true => Some(table),
+        false => {
+            let found = place.schema.table(&parent_database, &parent_name);
+            found.filter(|parent| parent.view.is_none()).map(|parent| &**parent)
+        }
+    };
+    if table.partitioning.is_some() || parent.is_some_and(|parent| parent.partitioning.is_some()) {
+        return Err(super::partition::no_foreign_keys());
+    }
+    let mut parent_columns = names(&reference.columns)?;
+    if let Some(parent) = parent
+        && parent_columns.is_empty()
+    {
+        let primary = parent.primary().into_iter().flat_map(|primary| &primary.columns);
+        parent_columns = primary.map(|part| parent.columns[part.offset].name.clone()).collect();
+    }
+    if parent.is_none() && (place.checks || parent_columns.is_empty()) {
+        return Err(Error::CannotOpenParent { table: parent_name });
+    }
+    if parent_columns.len() != columns.len() {
+        let key = def.name.clone().unwrap_or_else(|| "foreign key without name".to_owned());
+        return Err(Error::IncorrectForeignKey { key });
+    }
+    let mut key = ForeignKeyInfo {
+        name,
+        columns,
+        parent_database,
+        parent: parent_name,
+        parent_columns,
+        on_delete: reference.on_delete.into(),
+        on_update: reference.on_update.into(),
+        state: SchemaState::Public,
+    };
+    check_nullable(table, &key)?;
+    check_generated(table, &key)?;
+    if let Some(parent) = parent {
+        check_parent(table, &key, parent)?;
+        spell_as(&mut key, parent, place);
+    }
+    Ok((Some(key), index))
+}
+
+/// A key has its parent's names as the parent has them, however they were written.
+fn spell_as(key: &mut ForeignKeyInfo, parent: &TableInfo, place: Place<'_>) {
+    if let Some(database) = place.schema.database(&key.parent_database) {
+        key.parent_database.clone_from(&database.info.name);
+    }
+    key.parent.clone_from(&parent.name);
+    for name in &mut key.parent_columns {
+        if let Some(offset) = parent.column_offset(name) {
+            name.clone_from(&parent.columns[offset].name);
+        }
+    }
+}
+
+/// A table with foreign keys, its own or others', stays with the engine that has them.
+pub fn check_engine(old: &TableInfo, new: &TableInfo, place: Place<'_>) -> Result<()> {
+    let has_keys = !old.foreign_keys.is_empty() || !place.schema.referrers(old.id).is_empty();
+    if new.has_foreign_keys() || !has_keys {
+        return Ok(());
+    }
+    let message =
+        "Cannot change table's storage engine because the table participates in a foreign key constraint.";
+    Err(Error::Mysql { code: 3776, state: "HY000", message: message.to_owned() })
+}
+
+/// `t_ibfk_3`
+fn generated_name(table: &TableInfo) -> String {
+    let number = |key: &ForeignKeyInfo| number_of_generated(&table.name, &key.name);
+    let last = table.foreign_keys.iter().filter_map(number).max().unwrap_or(0);
+    format!("{}_ibfk_{}", table.name, last + 1)
+}
+
+fn number_of_generated(table: &str, key: &str) -> Option<u64> {
+    let (prefix, number) = key.rsplit_once("_ibfk_")?;
+    prefix.eq_ignore_ascii_case(table).then(|| number.parse().ok()).flatten()
+}
+
+/// Names of foreign keys are unique in their database.
+fn check_name_free(name: &str, table: &TableInfo, place: Place<'_>) -> Result<()> {
+    let others = place.schema.database(place.database).into_iter().flat_map(|entry| entry.tables.values());
+    let others = others.filter(|other| other.id != table.id).flat_map(|other| &other.foreign_keys);
+    match others.chain(&table.foreign_keys).any(|key| key.name.eq_ignore_ascii_case(name)) {
+        true => Err(Error::DupForeignKeyName { name: name.to_owned() }),
+        false => Ok(()),
+    }
+}
+
+/// What SET NULL is to do must be possible.
+fn check_nullable(table: &TableInfo, key: &ForeignKeyInfo) -> Result<()> {
+    if ![key.on_delete, key.on_update].contains(&ReferenceAction::SetNull) {
+        return Ok(());
+    }
+    match table.columns.iter().find(|column| column.ty.not_null && key.columns.contains(&column.id)) {
+        Some(column) => {
+            Err(Error::ForeignKeyNeedsNull { column: column.name.clone(), name: key.name.clone() })
+        }
+        None => Ok(()),
+    }
+}
+
+/// What the key does to rows must leave generated columns to themselves.
+fn check_generated(table: &TableInfo, key: &ForeignKeyInfo) -> Result<()> {
+    use ReferenceAction::{Cascade, SetNull};
+    for column in table.columns.iter().filter(|column| key.columns.contains(&column.id)) {
+        if column.is_virtual() {
+            let (name, column) = (key.name.clone(), column.name.clone());
+            return Err(Error::ForeignKeyUsesVirtual { name, column });
+        }
+        let clause = match (key.on_delete, key.on_update) {
+            _ if column.generated.is_none() => continue,
+            (SetNull, _) => "ON DELETE SET NULL",
+            (_, SetNull) => "ON UPDATE SET NULL",
+            (_, Cascade) => "ON UPDATE CASCADE",
+            _ => continue,
+        };
+        return Err(Error::ForeignKeyChangesGenerated { clause: clause.to_owned() });
+    }
+    if [key.on_delete, key.on_update].iter().any(|action| matches!(action, Cascade | SetNull)) {
+        for column in table.columns.iter().filter(|column| !column.is_virtual()) {
+            let names = super::generated::references(column)?;
+            let offsets = names.iter().filter_map(|name| table.column_offset(name));
+            if offsets.into_iter().any(|offset| key.columns.contains(&table.columns[offset].id)) {
+                return Err(Error::CannotAddForeignKey);
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Whether a parent has what the key names: columns of the same types, and a unique key of them.
+fn check_parent(table: &TableInfo, key: &ForeignKeyInfo, parent: &TableInfo) -> Result<()> {
+    let mut referenced = Vec::with_capacity(key.columns.len());
+    for (own, name) in key.columns.iter().zip(&key.parent_columns) {
+        let Some(offset) = parent.column_offset(name) else {
+            let (column, name, table) = (name.clone(), key.name.clone(), parent.name.clone());
+            return Err(Error::NoReferencedColumn { column, name, table });
+        };
+        let theirs = &parent.columns[offset];
+        if theirs.is_virtual() {
+            let (name, column) = (key.name.clone(), theirs.name.clone());
+            return Err(Error::ForeignKeyUsesVirtual { name, column });
+        }
+        let own = table.columns.iter().find(|column| column.id == *own);
+        if let Some(own) = own.filter(|own| !is_compatible(&own.ty, &theirs.ty)) {
+            let (column, referenced) = (own.name.clone(), theirs.name.clone());
+            return Err(Error::IncompatibleReference { column, referenced, name: key.name.clone() });
+        }
+        referenced.push(theirs.id);
+    }
+    match parent.unique_key_of(&referenced) {
+        Some(_) => Ok(()),
+        None => Err(Error::NoReferencedKey { name: key.name.clone(), table: parent.name.clone() }),
+    }
+}
+
+fn is_compatible(own: &FieldType, theirs: &FieldType) -> bool {
+    if own.is_string() && theirs.is_string() && own.elems.is_none() && theirs.elems.is_none() {
+        return own.collation == theirs.collation;
+    }
+    own.tp == theirs.tp && own.unsigned == theirs.unsigned
+}
+
+/// The index that a key needs, named after the constraint, as asked for, or after its column.
+fn index_for(def: &Definition, table: &TableInfo) -> IndexDef {
+    let column = |name: &String| IndexColumn {
+        part: IndexPart::Column { name: name.clone(), length: None },
+        desc: false,
+    };
+    let wanted = def.name.clone().or_else(|| def.index.clone());
+    IndexDef {
+        kind: IndexKind::Plain,
+        name: wanted.filter(|name| table.index(name).is_none()),
+        columns: def.columns.iter().map(column).collect(),
+        options: IndexOptions { generated: true, ..IndexOptions::default() },
+    }
+}
+
+/// Adds a key to a table's description.
+pub fn push(table: &mut TableInfo, key: ForeignKeyInfo) {
+    table.foreign_keys.push(key);
+    table.foreign_keys.sort_by_key(|key| key.name.to_lowercase());
+}
+
+/// The other tables that these keys of a table name.
+pub fn parents(keys: &[ForeignKeyInfo], table: TableId, schema: &InfoSchema) -> Vec<TableId> {
+    let parent =
+        |key: &ForeignKeyInfo| schema.table(&key.parent_database, &key.parent).map(|parent| parent.id);
+    let mut parents: Vec<TableId> =
+        keys.iter().filter_map(parent).filter(|parent| *parent != table).collect();
+    parents.sort_unstable();
+    parents.dedup();
+    parents
+}
+
+/// The same tables in a new version: whoever changes them under an older one does not know who refers to them now.
+pub fn anew(tables: &[TableId], schema: &InfoSchema) -> Vec<Change> {
+    let known = tables.iter().filter_map(|table| schema.table_by_id(*table));
+    known.map(|(database, table)| Change::PutTable(database.id, Arc::clone(table))).collect()
+}
+
+/// What a changed table, renamed perhaps, means for foreign keys: its own and those of others must still hold, and the others follow
+/// new names. `old` is the table before; it is not there when a table is created.
+pub fn follow(
+    old: Option<&TableInfo>,
+    new: &mut TableInfo,
+    to: &str,
+    place: Place<'_>,
+) -> Result<Vec<Change>> {
+    if let Some(old) = old {
+        check_own(old, new)?;
+        rename_own(old, new, to, place);
+    }
+    let referrers: Vec<_> = match old {
+        Some(old) => place.schema.referrers(old.id).to_vec(),
+        None => place.schema.waiting_for(to, &new.name),
+    };
+    let mut changed: Vec<(Arc<rutile_catalog::model::DatabaseInfo>, TableInfo)> = Vec::new();
+    let own = old.map_or(new.id, |old| old.id);
+    for referrer in referrers.iter().filter(|referrer| referrer.table.id != own) {
+        let position = match changed.iter().position(|(_, table)| table.id == referrer.table.id) {
+            Some(position) => position,
+            None => {
+                changed.push((Arc::clone(&referrer.database), TableInfo::clone(&referrer.table)));
+                changed.len() - 1
+            }
+        };
+        let child = &mut changed[position].1;
+        let mut key = child.foreign_keys[referrer.key].clone();
+        if let Some(old) = old {
+            rename_columns(&mut key, old, new, &child.name)?;
+        }
+        key.parent_database = to.to_owned();
+        key.parent = new.name.clone();
+        check_parent(child, &key, new).map_err(|error| match (old, error) {
+            (Some(old), Error::NoReferencedKey { .. }) => needed_index(old, new),
+            (_, error) => error,
+        })?;
+        child.foreign_keys[referrer.key] = key;
+    }
+    let is_new = |(_, table): &(_, TableInfo)| {
+        place.schema.table_by_id(table.id).is_none_or(|(_, known)| **known != *table)
+    };
+    let changed = changed.into_iter().filter(is_new);
+    Ok(changed.map(|(database, table)| Change::PutTable(database.id, Arc::new(table))).collect())
+}
+
+/// The index that went though a foreign key needs it.
+fn needed_index(old: &TableInfo, new: &TableInfo) -> Error {
+    let gone = old.indexes.iter().find(|index| new.indexes.iter().all(|other| other.id != index.id));
+    Error::IndexNeededByForeignKey { index: gone.map(|index| index.name.clone()).unwrap_or_default() }
+}
+
+/// The columns of the table's own keys must stay, with an index.
+fn check_own(old: &TableInfo, new: &TableInfo) -> Result<()> {
+    for key in &new.foreign_keys {
+        let is_kept = |id: &ColumnId| new.columns.iter().any(|column| column.id == *id);
+        if let Some(gone) = key.columns.iter().find(|id| !is_kept(id)) {
+            let column = old.columns.iter().find(|column| column.id == *gone);
+            let column = column.map(|column| column.name.clone()).unwrap_or_default();
+            return Err(Error::ForeignKeyNeedsColumn { column, name: key.name.clone() });
+        }
+        check_nullable(new, key)?;
+        check_generated(new, key)?;
+        if !new.indexes.iter().any(|index| index.serves_foreign_key(&key.columns)) {
+            return Err(needed_index(old, new));
+        }
+    }
+    Ok(())
+}
+
+/// Keys that refer to the table itself, and names that were made of its name.
+fn rename_own(old: &TableInfo, new: &mut TableInfo, to: &str, place: Place<'_>) {
+    let (columns, name) = (new.columns.clone(), new.name.clone());
+    for check in &mut new.checks {
+        if let Some(number) = check.name.strip_prefix(&format!("{}_chk_", old.name)) {
+            check.name = format!("{name}_chk_{number}");
+        }
+    }
+    for key in &mut new.foreign_keys {
+        if let Some(number) = number_of_generated(&old.name, &key.name) {
+            key.name = format!("{name}_ibfk_{number}");
+        }
+        if place.is(old, &key.parent_database, &key.parent) {
+            key.parent_database = to.to_owned();
+            key.parent.clone_from(&name);
+            for column in &mut key.parent_columns {
+                let id = old.column_offset(column).map(|offset| old.columns[offset].id);
+                if let Some(renamed) = columns.iter().find(|column| Some(column.id) == id) {
+                    column.clone_from(&renamed.name);
+                }
+            }
+        }
+    }
+}
+
+/// A child's key follows the names of its parent's columns, which must be there.
+fn rename_columns(key: &mut ForeignKeyInfo, old: &TableInfo, new: &TableInfo, child: &str) -> Result<()> {
+    for column in &mut key.parent_columns {
+        let Some(offset) = old.column_offset(column) else { continue };
+        let id = old.columns[offset].id;
+        match new.columns.iter().find(|column| column.id == id) {
+            Some(renamed) => column.clone_from(&renamed.name),
+            None => {
+                let (column, name, table) = (column.clone(), key.name.clone(), child.to_owned());
+                return Err(Error::ForeignKeyOfChildNeedsColumn { column, name, table });
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Tables that others refer to stay, unless those go as well.
+pub fn check_unreferenced(dropped: &[TableId], schema: &InfoSchema) -> Result<()> {
+    for id in dropped {
+        let Some((_, table)) = schema.table_by_id(*id) else { continue };
+        if let Some(other) = schema.referrers(*id).iter().find(|other| !dropped.contains(&other.table.id)) {
+            let (name, child) = (other.foreign_key().name.clone(), other.table.name.clone());
+            return Err(Error::DropReferenced { table: table.name.clone(), name, child });
+        }
+    }
+    Ok(())
+}
+
+/// A table is not emptied under those that refer to it.
+pub fn check_truncate(table: TableId, schema: &InfoSchema) -> Result<()> {
+    match schema.referrers(table).iter().find(|other| other.table.id != table) {
+        Some(other) => Err(Error::TruncateReferenced { key: name_of(other) }),
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,61 @@
+//! Generated columns: what a definition may say of them, and what they may refer to.
+
+use rutile_expr::EvalContext;
+
+use super::expression::{self, Owner};
+use rutile_catalog::model::{ColumnInfo, GeneratedColumn, TableInfo};
+use rutile_error::{Error, Result};
+use rutile_parser::ast;
+
+/// Reads the expression in a column's definition, if there is one.
+pub fn of_column(def: &ast::ColumnDef, ctx: &EvalContext) -> Result<Option<GeneratedColumn>> {
+    use ast::ColumnOption as O;
+    let generated = def.options.iter().find_map(|option| match option {
+        O::Generated { expr, text, stored } => Some((expr, text, *stored)),
+        _ => None,
+    });
+    let Some((expr, text, stored)) = generated else { return Ok(None) };
+    for option in &def.options {
+        let attribute = match option {
+            O::Default { .. } => "DEFAULT",
+            O::AutoIncrement => "AUTO_INCREMENT",
+            O::OnUpdate(_) => "ON UPDATE",
+            O::ColumnFormat(_) => "COLUMN_FORMAT",
+            O::Storage(_) => "STORAGE",
+            _ => continue,
+        };
+        return Err(Error::WrongUsage { left: attribute.into(), right: "generated column".into() });
+    }
+    Ok(Some(GeneratedColumn {
+        expr: expression::stored(Owner::Generated(&def.name), expr, text, ctx)?,
+        stored,
+    }))
+}
+
+/// The names that a column's expression refers to.
+pub fn references(column: &ColumnInfo) -> Result<Vec<String>> {
+    column.generated.as_ref().map_or(Ok(Vec::new()), |generated| expression::references(&generated.expr))
+}
+
+/// Checks what the generated columns of a table refer to: columns that are there and are computed before.
+pub fn check(table: &TableInfo) -> Result<()> {
+    for (offset, column) in table.columns.iter().enumerate() {
+        for name in references(column)? {
+            let other = table
+                .column_offset(&name)
+                .ok_or_else(|| Error::bad_field(name.clone(), "generated column function"))?;
+            let target = &table.columns[other];
+            if target.auto_increment {
+                return Err(Error::GeneratedRefersToAutoIncrement { column: column.name.clone() });
+            }
+            if other >= offset && target.generated.is_some() {
+                return Err(Error::GeneratedRefersToLater);
+            }
+        }
+    }
+    let mut key = table.primary().into_iter().flat_map(|primary| &primary.columns);
+    match key.any(|part| table.columns[part.offset].is_virtual()) {
+        true => Err(Error::NotForGenerated { what: "Defining a virtual generated column as primary key" }),
+        false => Ok(()),
+    }
+}

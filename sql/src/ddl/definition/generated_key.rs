@@ -1,0 +1,118 @@
+//! The primary key that `sql_generate_invisible_primary_key` gives to tables without one: an invisible column `my_row_id`.
+
+use std::borrow::Cow;
+
+use rutile_expr::types::Datum;
+
+use rutile_catalog::model::TableInfo;
+use rutile_error::{Error, Result};
+use rutile_parser::ast::{
+    AlterAction, ColumnDef, ColumnOption, CreateTable, DataType, IndexKind, TableConstraint, TypeName,
+};
+use rutile_planner::context::{StatementContext, VariableScope};
+
+const NAME: &str = "my_row_id";
+
+fn is_on(ctx: &StatementContext, variable: &str) -> bool {
+    let value = ctx.environment.variable(Some(VariableScope::Session), variable);
+    matches!(value, Ok((Datum::Int(1) | Datum::UInt(1), _)))
+}
+
+fn refused(code: u16, message: &str) -> Error {
+    Error::Mysql { code, state: "HY000", message: message.to_owned() }
+}
+
+/// The statement with the column, if it is wanted and the table has no primary key.
+pub fn with_key<'c>(create: &'c CreateTable, ctx: &StatementContext) -> Result<Cow<'c, CreateTable>> {
+    use ColumnOption as O;
+    let has =
+        |wanted: &dyn Fn(&O) -> bool| create.columns.iter().any(|column| column.options.iter().any(wanted));
+    let is_primary = |constraint: &TableConstraint| matches!(constraint, TableConstraint::Index(index) if index.kind == IndexKind::Primary);
+    if has(&|option| matches!(option, O::PrimaryKey | O::Key)) || create.constraints.iter().any(is_primary) {
+        return Ok(Cow::Borrowed(create));
+    }
+    if !is_on(ctx, "sql_generate_invisible_primary_key") {
+        return match is_on(ctx, "sql_require_primary_key") {
+            true => Err(missing()),
+            false => Ok(Cow::Borrowed(create)),
+        };
+    }
+    if create.columns.iter().any(|column| column.name.eq_ignore_ascii_case(NAME)) {
+        return Err(refused(
+            4108,
+            "Failed to generate invisible primary key. Column 'my_row_id' already exists.",
+        ));
+    }
+    if has(&|option| matches!(option, O::AutoIncrement))
+        || create.columns.iter().any(|column| column.ty.name == TypeName::Serial)
+    {
+        return Err(refused(
+            4109,
+            "Failed to generate invisible primary key. Auto-increment column already exists.",
+        ));
+    }
+    let ty = DataType { unsigned: true, ..DataType::plain(TypeName::BigInt) };
+    let options = vec![O::NotNull, O::AutoIncrement, O::Invisible, O::PrimaryKey];
+    let mut create = create.clone();
+    create.columns.insert(0, ColumnDef { name: NAME.to_owned(), ty, options });
+    Ok(Cow::Owned(create))
+}
+
+/// `sql_require_primary_key`
+fn missing() -> Error {
+    refused(
+        3750,
+        "Unable to create or change a table without a primary key, when the system variable 'sql_require_primary_key' is set. Add a primary key to the table or unset this variable to avoid this message. Note that tables without a primary key can cause performance problems in row-based replication, so please consult your DBA before changing this setting.",
+    )
+}
+
+/// Whether a table's primary key is such a one.
+fn is_generated(table: &TableInfo) -> bool {
+    table.primary().is_some_and(|primary| match primary.columns.as_slice() {
+        [part] => {
+            let column = &table.columns[part.offset];
+            column.name == NAME && column.invisible && column.auto_increment
+        }
+        _ => false,
+    })
+}
+
+/// A generated key stays as it is, or goes as a whole.
+pub fn check_alter(
+    old: &TableInfo,
+    new: &TableInfo,
+    actions: &[AlterAction],
+    ctx: &StatementContext,
+) -> Result<()> {
+    let loses_key = old.primary().is_some() && new.primary().is_none();
+    if loses_key && is_on(ctx, "sql_generate_invisible_primary_key") {
+        return Err(Error::not_supported(
+            "an operation that leaves the table without a PRIMARY KEY or a UNIQUE NOT NULL key while @@sql_generate_invisible_primary_key=ON.",
+        ));
+    }
+    use AlterAction as A;
+    if is_generated(old) {
+        for action in actions {
+            let name = match action {
+                A::ModifyColumn { column, .. } => &column.name,
+                A::ChangeColumn { old, .. } | A::RenameColumn { old, .. } => old,
+                A::SetDefault { column, .. } => column,
+                A::DropDefault(name) => name,
+                _ => continue,
+            };
+            if name.eq_ignore_ascii_case(NAME) {
+                return Err(refused(
+                    4110,
+                    "Altering generated invisible primary key column 'my_row_id' is not allowed.",
+                ));
+            }
+        }
+        if new.column_offset(NAME).is_some() && new.primary().is_none() {
+            return Err(refused(
+                4111,
+                "Please drop primary key column to be able to drop generated invisible primary key.",
+            ));
+        }
+    }
+    if loses_key && is_on(ctx, "sql_require_primary_key") { Err(missing()) } else { Ok(()) }
+}

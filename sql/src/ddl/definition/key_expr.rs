@@ -1,0 +1,170 @@
+//! Key parts that are expressions: each is a hidden virtual column, which the index names like any other.
+
+use std::sync::Arc;
+
+use rutile_expr::result_metadata::shown_type;
+use rutile_expr::types::{Collation, FieldType, MysqlType};
+
+use super::expression::{self, Owner};
+use super::index::FUNCTIONAL;
+use rutile_catalog::model::{ColumnDefault, ColumnId, ColumnInfo, GeneratedColumn, IndexInfo, SchemaState};
+use rutile_error::{Error, Result};
+use rutile_parser::ast;
+use rutile_parser::ast::{IndexDef, IndexKind, IndexPart};
+use rutile_planner::binder::{BindContext, bind_over_columns};
+use rutile_planner::context::StatementContext;
+
+/// Longer texts of utf8mb4 are TEXT.
+const CHARS_MAX: u32 = 16_383;
+
+/// Whether a definition has expressions among its parts.
+pub fn has_any(def: &IndexDef) -> bool {
+    def.columns.iter().any(|part| matches!(part.part, IndexPart::Expr { .. }))
+}
+
+fn refused(code: u16, message: &str) -> Error {
+    Error::Mysql { code, state: "HY000", message: message.to_owned() }
+}
+
+/// Not every kind of index takes expressions.
+pub fn check_kind(def: &IndexDef) -> Result<()> {
+    match def.kind {
+        _ if !has_any(def) => Ok(()),
+        IndexKind::Primary => Err(refused(3756, "The primary key cannot be a functional index")),
+        IndexKind::Fulltext => Err(refused(3759, "Fulltext functional index is not supported.")),
+        IndexKind::Spatial => Err(refused(3760, "Spatial functional index is not supported.")),
+        IndexKind::Unique | IndexKind::Plain => Ok(()),
+    }
+}
+
+/// The definition with a hidden column in the place of each expression; those are added to the table's columns.
+pub fn with_columns(
+    def: &IndexDef,
+    columns: &mut Vec<ColumnInfo>,
+    next_id: &mut ColumnId,
+    ctx: &StatementContext,
+) -> Result<IndexDef> {
+    let mut def = def.clone();
+    if !has_any(&def) {
+        return Ok(def);
+    }
+    check_kind(&def)?;
+    let index = def.name.clone().unwrap_or_else(|| FUNCTIONAL.to_owned());
+    let mut multi = false;
+    for (position, part) in def.columns.iter_mut().enumerate() {
+        let IndexPart::Expr { expr, text } = &part.part else { continue };
+        let values = judge(&index, expr, text, columns, ctx)?;
+        if values.elements.is_some() {
+            if part.desc {
+                let (left, right) = ("multi-valued index".to_owned(), "explicit index order".to_owned());
+                return Err(Error::WrongUsage { left, right });
+            }
+            if std::mem::replace(&mut multi, true) {
+                return Err(Error::not_supported("more than one multi-valued key part per index"));
+            }
+        }
+        let is_free = |name: &String| columns.iter().all(|column| !column.name.eq_ignore_ascii_case(name));
+        let mut names = (0..).map(|number| format!("!hidden!{index}!{position}!{number}"));
+        let name = names.find(is_free).unwrap_or_default();
+        columns.push(hidden(*next_id, name.clone(), values));
+        *next_id = ColumnId(next_id.0 + 1);
+        part.part = IndexPart::Column { name, length: None };
+    }
+    Ok(def)
+}
+
+/// What a key part holds.
+struct Values {
+    /// The stored text of the expression.
+    expr: String,
+    ty: FieldType,
+    /// Of arrays, that of the elements.
+    elements: Option<FieldType>,
+}
+
+/// What an index holds of an expression, if it can.
+fn judge(
+    index: &str,
+    expr: &ast::Expr,
+    text: &str,
+    columns: &[ColumnInfo],
+    ctx: &StatementContext,
+) -> Result<Values> {
+    if matches!(expr, ast::Expr::Column(_)) {
+        return Err(refused(
+            3762,
+            "Functional index on a column is not supported. Consider using a regular index instead.",
+        ));
+    }
+    let stored = expression::stored(Owner::KeyPart(index), expr, text, &ctx.eval)?;
+    for name in expr.column_names() {
+        let column = columns.iter().find(|c| !c.hidden && c.name.eq_ignore_ascii_case(&name.name));
+        let column = column.ok_or_else(|| Error::bad_field(&name.name, "functional index"))?;
+        if column.auto_increment {
+            let message = format!("Functional index '{index}' cannot refer to an auto-increment column.");
+            return Err(refused(3754, &message));
+        }
+    }
+    let context = BindContext { statement: ctx, param_types: &[] };
+    if let ast::Expr::Cast { expr, ty, array: true } = expr {
+        let one = ast::Expr::Cast { expr: expr.clone(), ty: ty.clone(), array: false };
+        let one = expression::stored(Owner::KeyPart(index), &one, text, &ctx.eval)?;
+        let elements = element_type(bind_over_columns(&one, columns, context)?.field_type(), ty)?;
+        let ty = FieldType::new(MysqlType::Json);
+        return Ok(Values { expr: stored, ty, elements: Some(elements) });
+    }
+    let bound = bind_over_columns(&stored, columns, context)?;
+    let ty = shown_type(&bound, true).with_not_null(false);
+    match ty.tp {
+        MysqlType::Json | MysqlType::Geometry => Err(refused(
+            3753,
+            "Cannot create a functional index on a function that returns a JSON or GEOMETRY value.",
+        )),
+        // Texts of expressions have no kind but their length.
+        _ if ty.is_blob() || (ty.is_string() && ty.flen > CHARS_MAX) => Err(refused(
+            3757,
+            "Cannot create a functional index on an expression that returns a BLOB or TEXT. Please consider using CAST.",
+        )),
+        _ => Ok(Values { expr: stored, ty, elements: None }),
+    }
+}
+
+/// The type of an array's elements in an index; texts compare as those of documents do.
+fn element_type(cast: &FieldType, written: &ast::DataType) -> Result<FieldType> {
+    let cannot = |what: &str| Err(Error::not_supported(format!("CAST-ing data to array of {what}")));
+    match cast.tp {
+        MysqlType::Json => cannot("JSON"),
+        MysqlType::Double | MysqlType::Float => cannot("DOUBLE"),
+        _ if cast.is_string() && written.length.is_none() => cannot("char/binary BLOBs"),
+        _ if cast.is_string() && !cast.is_binary_string() => {
+            Ok(FieldType::varchar(cast.flen, Collation::Utf8mb4Bin))
+        }
+        _ => Ok(cast.clone().with_not_null(false)),
+    }
+}
+
+fn hidden(id: ColumnId, name: String, values: Values) -> ColumnInfo {
+    let Values { expr, ty, elements } = values;
+    ColumnInfo {
+        id,
+        name,
+        ty,
+        default: ColumnDefault::None,
+        origin_default: ColumnDefault::Null,
+        auto_increment: false,
+        on_update_now: false,
+        generated: Some(GeneratedColumn { expr, stored: false }),
+        comment: String::new(),
+        invisible: true,
+        hidden: true,
+        elements,
+        explicit_collation: false,
+        state: SchemaState::Public,
+    }
+}
+
+/// Hidden columns that no index names any more.
+pub fn orphans(columns: &[ColumnInfo], indexes: &[Arc<IndexInfo>]) -> Vec<ColumnId> {
+    let named = |id: ColumnId| indexes.iter().any(|index| index.columns.iter().any(|part| part.column == id));
+    columns.iter().filter(|column| column.hidden && !named(column.id)).map(|column| column.id).collect()
+}

@@ -1,0 +1,15 @@
+//! Builds and validates table definitions from the syntax tree. These modules do no I/O.
+
+pub(crate) mod check;
+pub mod column;
+pub(crate) mod comment;
+pub mod create_table;
+pub(crate) mod default_expr;
+pub(crate) mod expression;
+pub(crate) mod foreign_key;
+pub(crate) mod generated;
+pub(crate) mod generated_key;
+pub(crate) mod index;
+pub(crate) mod key_expr;
+pub(crate) mod partition;
+pub(crate) mod table_options;

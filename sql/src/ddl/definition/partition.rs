@@ -1,0 +1,481 @@
+//! PARTITION BY: from the syntax tree to the table's partitioning, and what must hold of it.
+
+use rutile_expr::types::field_type::Family;
+use rutile_expr::types::{Datum, FieldType, MysqlType, format};
+use rutile_expr::{EvalContext, Expr, OnBadValue};
+
+use rutile_catalog::model::TableInfo;
+use rutile_catalog::model::partition::router::{PartitionKey, encode_all, value_of};
+use rutile_catalog::model::partition::{
+    PartitionBy, PartitionFunction, PartitionInfo, PartitionMethod, PartitionValue, PartitionValues,
+    Partitioning, Written,
+};
+use rutile_error::{Error, Result};
+use rutile_parser::ast;
+use rutile_planner::binder::{BindContext, bind_constant, bind_router, partition_key};
+use rutile_planner::context::StatementContext;
+
+use super::expression;
+use crate::ddl::alter::Altered;
+use crate::ddl::alter::algorithm::Way;
+
+/// Of a table, subpartitions included.
+pub const PARTITIONS_MAX: u64 = 8192;
+/// Columns of a partitioning function.
+const COLUMNS_MAX: usize = 16;
+
+/// Functions that a partitioning expression may call, by their usual names.
+const ALLOWED: [&str; 33] = [
+    // Conversions that nobody has written.
+    "cast",
+    "fuzzy_date",
+    "fuzzy_time",
+    "+",
+    "-",
+    "*",
+    "%",
+    "div",
+    "mod",
+    "neg",
+    "abs",
+    "ceiling",
+    "datediff",
+    "day",
+    "dayofmonth",
+    "dayofweek",
+    "dayofyear",
+    "extract",
+    "floor",
+    "hour",
+    "microsecond",
+    "minute",
+    "month",
+    "quarter",
+    "second",
+    "time_to_sec",
+    "to_days",
+    "to_seconds",
+    "unix_timestamp",
+    "weekday",
+    "year",
+    "yearweek",
+    "ceil",
+];
+
+/// An error of MySQL's with SQLSTATE HY000.
+pub fn refused(code: u16, message: impl Into<String>) -> Error {
+    Error::Mysql { code, state: "HY000", message: message.into() }
+}
+
+/// Divides a table as its definition says. Its columns and indexes are there.
+pub fn divide(table: &mut TableInfo, clause: &ast::PartitionClause, ctx: &StatementContext) -> Result<()> {
+    let function = function(table, &clause.function, ctx)?;
+    let sub = clause.sub.as_ref().map(|sub| self::function(table, sub, ctx)).transpose()?;
+    let by_value = matches!(function.method, PartitionMethod::Range | PartitionMethod::List);
+    if sub.is_some() && !by_value {
+        let only = "It is only possible to mix RANGE/LIST partitioning with HASH/KEY partitioning for subpartitioning";
+        return Err(refused(1500, only));
+    }
+    let zero = |what| refused(1504, format!("Number of {what} = 0 is not an allowed value"));
+    if clause.count == Some(0) {
+        return Err(zero("partitions"));
+    }
+    if clause.sub_count == Some(0) {
+        return Err(zero("subpartitions"));
+    }
+    if by_value && clause.partitions.is_empty() {
+        let name = if function.method == PartitionMethod::Range { "RANGE" } else { "LIST" };
+        return Err(refused(1492, format!("For {name} partitions each partition must be defined")));
+    }
+    let count = clause.count.unwrap_or(clause.partitions.len().max(1) as u64);
+    let written_subs = clause.partitions.first().map_or(0, |partition| partition.subpartitions.len());
+    let sub_count = clause.sub_count.unwrap_or(written_subs.max(1) as u64);
+    if count.saturating_mul(sub_count) > PARTITIONS_MAX {
+        return Err(too_many());
+    }
+    let written = |each: bool, count: Option<u64>| match (each, count) {
+        (true, _) => Written::Each,
+        (false, Some(_)) => Written::Number,
+        (false, None) => Written::Nothing,
+    };
+    let mut partitioning = Partitioning {
+        function,
+        sub,
+        partitions: Vec::with_capacity(count as usize),
+        written: written(!clause.partitions.is_empty(), clause.count),
+        sub_written: written(written_subs > 0, clause.sub_count),
+        router: Default::default(),
+    };
+    table.partitioning = Some(partitioning.clone());
+    partitioning.partitions = match clause.partitions.as_slice() {
+        [] => {
+            (0..count).map(|number| PartitionInfo::new(format!("p{number}"), PartitionValues::None)).collect()
+        }
+        defs => defs.iter().map(|def| defined(table, def, ctx)).collect::<Result<_>>()?,
+    };
+    if partitioning.sub.is_some() {
+        name_subpartitions(&mut partitioning.partitions, sub_count as usize);
+    }
+    table.partitioning = Some(partitioning);
+    Ok(())
+}
+
+pub fn no_temporary() -> Error {
+    refused(1562, "Cannot create temporary table with partitions")
+}
+
+pub fn too_many() -> Error {
+    refused(1499, "Too many partitions (including subpartitions) were defined")
+}
+
+/// Subpartitions that have no definition.
+pub fn name_subpartitions(partitions: &mut [PartitionInfo], count: usize) {
+    for partition in partitions.iter_mut().filter(|partition| partition.subpartitions.is_empty()) {
+        let name = |number| format!("{}sp{number}", partition.name);
+        partition.subpartitions =
+            (0..count).map(|number| PartitionInfo::new(name(number), PartitionValues::None)).collect();
+    }
+}
+
+/// A partition as it was written. The table knows its function.
+pub fn defined(table: &TableInfo, def: &ast::PartitionDef, ctx: &StatementContext) -> Result<PartitionInfo> {
+    if def.name.is_empty() || def.name.ends_with(' ') {
+        return Err(refused(1567, "Incorrect partition name"));
+    }
+    let mut info = with_options(table, def)?;
+    info.values = values(table, def, ctx)?;
+    for sub in &def.subpartitions {
+        info.subpartitions.push(with_options(table, sub)?);
+    }
+    Ok(info)
+}
+
+fn with_options(table: &TableInfo, def: &ast::PartitionDef) -> Result<PartitionInfo> {
+    let mut info = PartitionInfo::new(def.name.clone(), PartitionValues::None);
+    for (name, value) in &def.options {
+        match name.as_str() {
+            "ENGINE" if value.eq_ignore_ascii_case(table.engine()) => {}
+            "ENGINE" => {
+                return Err(refused(
+                    1497,
+                    "The mix of handlers in the partitions is not allowed in this version of MySQL",
+                ));
+            }
+            _ => info.options.push((name.clone(), value.clone())),
+        }
+    }
+    Ok(info)
+}
+
+fn function(
+    table: &TableInfo,
+    written: &ast::PartitionFunction,
+    ctx: &StatementContext,
+) -> Result<PartitionFunction> {
+    let by = match &written.by {
+        ast::PartitionBy::Expr(expr, text) => {
+            if let Some(column) =
+                expr.column_names().iter().find(|name| table.column_offset(&name.name).is_none())
+            {
+                return Err(Error::bad_field(&column.name, "partition function"));
+            }
+            if expr.any(&mut |part| matches!(part, ast::Expr::Cast { .. })) {
+                return Err(not_allowed_function());
+            }
+            let charset = ctx.eval.connection_collation.charset().name();
+            PartitionBy::Expr(expr.canonical(charset).unwrap_or_else(|| text.clone()))
+        }
+        ast::PartitionBy::Columns(columns) => {
+            for (place, name) in columns.iter().enumerate() {
+                if columns[..place].iter().any(|other| other.eq_ignore_ascii_case(name)) {
+                    return Err(refused(1652, format!("Duplicate partition field name '{name}'")));
+                }
+            }
+            if columns.len() > COLUMNS_MAX {
+                return Err(refused(1655, "Too many fields in 'list of partition fields'"));
+            }
+            PartitionBy::Columns(columns.clone())
+        }
+    };
+    let function = PartitionFunction { method: written.method, by };
+    match partition_key(table, &function, BindContext { statement: ctx, param_types: &[] })? {
+        PartitionKey::Expr(expr) => check_expr(table, &expr)?,
+        PartitionKey::Columns(columns) => {
+            let of_values = matches!(function.method, PartitionMethod::Range | PartitionMethod::List);
+            for (offset, ty) in &columns {
+                check_column(&table.columns[*offset].name, ty, of_values)?;
+            }
+        }
+    }
+    Ok(function)
+}
+
+fn not_allowed_function() -> Error {
+    refused(1564, "This partition function is not allowed")
+}
+
+fn not_allowed(column: &str) -> Error {
+    refused(1659, format!("Field '{column}' is of a not allowed type for this type of partitioning"))
+}
+
+fn check_column(name: &str, ty: &FieldType, of_values: bool) -> Result<()> {
+    if ty.is_blob() || matches!(ty.tp, MysqlType::Json | MysqlType::Geometry | MysqlType::Vector) {
+        return Err(refused(1502, "A BLOB field is not allowed in partition function"));
+    }
+    let by_key_only = matches!(ty.tp, MysqlType::Timestamp | MysqlType::Year | MysqlType::Bit)
+        || matches!(ty.family(), Family::Double | Family::Decimal | Family::Enum);
+    if of_values && by_key_only { Err(not_allowed(name)) } else { Ok(()) }
+}
+
+/// A function of the row that gives the same integer at any time and for anybody.
+fn check_expr(table: &TableInfo, expr: &Expr) -> Result<()> {
+    if let Expr::Column { index, field_type, .. } = expr {
+        return match field_type.family() {
+            Family::Int => Ok(()),
+            _ => Err(not_allowed(&table.columns[*index].name)),
+        };
+    }
+    let changing = || {
+        let message = "Constant, random or timezone-dependent expressions in (sub)partitioning function are not allowed";
+        Err(refused(1486, message))
+    };
+    if expr.columns().is_empty() {
+        return changing();
+    }
+    check_calls(expr, &mut |call, args| match call {
+        _ if !ALLOWED.contains(&call) => Err(not_allowed_function()),
+        "unix_timestamp" if args.iter().any(|arg| arg.field_type().tp != MysqlType::Timestamp) => changing(),
+        "unix_timestamp" => Ok(()),
+        _ if args.iter().any(|arg| arg.field_type().tp == MysqlType::Timestamp) => changing(),
+        _ => Ok(()),
+    })?;
+    match expr.field_type().family() {
+        Family::Int => Ok(()),
+        _ => Err(refused(1491, "The PARTITION function returns the wrong type")),
+    }
+}
+
+fn check_calls(expr: &Expr, check: &mut dyn FnMut(&str, &[Expr]) -> Result<()>) -> Result<()> {
+    if let Some(name) = expr.function_name() {
+        check(name, expr.args())?;
+        expr.args().iter().try_for_each(|arg| check_calls(arg, check))?;
+    }
+    Ok(())
+}
+
+/// What a partition is for, in the types of the function.
+fn values(table: &TableInfo, def: &ast::PartitionDef, ctx: &StatementContext) -> Result<PartitionValues> {
+    let partitioning = table.partitioning.as_ref().ok_or_else(|| Error::internal("no partitioning"))?;
+    let names = BindContext { statement: ctx, param_types: &[] };
+    let key = partition_key(table, &partitioning.function, names)?;
+    let types = key.types();
+    let is_column = matches!(key, PartitionKey::Columns(_));
+    let only = |name: &str, values: &str| {
+        refused(1480, format!("Only {name} PARTITIONING can use VALUES {values} in partition definition"))
+    };
+    let convert = |list: &[ast::PartitionValue]| -> Result<Vec<PartitionValue>> {
+        if list.len() != types.len() {
+            return Err(refused(1653, "Inconsistency in usage of column lists for partitioning"));
+        }
+        list.iter().zip(&types).map(|(value, ty)| constant(value, ty, is_column, &def.name, ctx)).collect()
+    };
+    match (&def.values, partitioning.function.method) {
+        (ast::PartitionValues::LessThan(list), PartitionMethod::Range) => {
+            let list = convert(list)?;
+            if list.contains(&PartitionValue::Null) {
+                return Err(refused(1566, "Not allowed to use NULL value in VALUES LESS THAN"));
+            }
+            Ok(PartitionValues::LessThan(list))
+        }
+        (ast::PartitionValues::In(rows), PartitionMethod::List) => {
+            let mut rows = rows.iter().map(|row| convert(row)).collect::<Result<Vec<_>>>()?;
+            if !is_column {
+                // NULL comes first.
+                rows.sort_by_key(|row| row[..] != [PartitionValue::Null]);
+            }
+            Ok(PartitionValues::In(rows))
+        }
+        (ast::PartitionValues::LessThan(_), _) => Err(only("RANGE", "LESS THAN")),
+        (ast::PartitionValues::In(_), _) => Err(only("LIST", "IN")),
+        (ast::PartitionValues::None, PartitionMethod::Range) => Err(refused(
+            1479,
+            "Syntax error: RANGE PARTITIONING requires definition of VALUES LESS THAN for each partition",
+        )),
+        (ast::PartitionValues::None, PartitionMethod::List) => Err(refused(
+            1479,
+            "Syntax error: LIST PARTITIONING requires definition of VALUES IN for each partition",
+        )),
+        (ast::PartitionValues::None, _) => Ok(PartitionValues::None),
+    }
+}
+
+fn constant(
+    value: &ast::PartitionValue,
+    ty: &FieldType,
+    is_column: bool,
+    partition: &str,
+    ctx: &StatementContext,
+) -> Result<PartitionValue> {
+    let ast::PartitionValue::Expr(written) = value else { return Ok(PartitionValue::MaxValue) };
+    if let Some(column) = written.column_names().first() {
+        return Err(Error::bad_field(&column.name, "partition function"));
+    }
+    if expression::has_subquery(written) || expression::has_variable(written) {
+        return Err(not_allowed_function());
+    }
+    let expr = bind_constant(written, BindContext { statement: ctx, param_types: &[] })?;
+    let value = expr.eval_scalar(&ctx.eval)?;
+    if !is_column {
+        return match value {
+            Datum::Null => Ok(PartitionValue::Null),
+            Datum::Int(number) if number < 0 && ty.unsigned => {
+                Err(refused(1563, "Partition constant is out of partition function domain"))
+            }
+            Datum::Int(number) => Ok(PartitionValue::Number(number.to_string())),
+            Datum::UInt(number) if !ty.unsigned && i64::try_from(number).is_err() => {
+                Err(refused(1563, "Partition constant is out of partition function domain"))
+            }
+            Datum::UInt(number) => Ok(PartitionValue::Number(number.to_string())),
+            _ => Err(refused(1697, format!("VALUES value for partition '{partition}' must have type INT"))),
+        };
+    }
+    let wrong = || refused(1654, "Partition column values of incorrect type");
+    let value = match value {
+        Datum::Null => return Ok(PartitionValue::Null),
+        Datum::Int(_) | Datum::UInt(_) if ty.family() == Family::Int => {
+            PartitionValue::Number(format::to_text(&value, expr.field_type()))
+        }
+        Datum::String(_) | Datum::Bytes(_) if ty.is_binary_string() => {
+            let bytes = value.as_bytes().unwrap_or_default();
+            if bytes.len() > ty.flen as usize {
+                return Err(wrong());
+            }
+            PartitionValue::Bytes(hex::encode_upper(bytes))
+        }
+        Datum::String(text) if ty.family() != Family::Int => PartitionValue::Text(text),
+        Datum::Time(_) | Datum::Duration(_) if ty.family() != Family::Int => {
+            PartitionValue::Text(format::to_text(&value, expr.field_type()))
+        }
+        Datum::Bytes(bytes) if ty.is_string() => {
+            PartitionValue::Text(String::from_utf8(bytes).map_err(|_| wrong())?)
+        }
+        _ => return Err(wrong()),
+    };
+    let strict = EvalContext { on_bad_value: OnBadValue::Fail, ..EvalContext::default() };
+    value_of(&value, ty, &strict).map_err(|_| wrong())?;
+    Ok(value)
+}
+
+/// What must hold of a table with partitions, whatever has changed.
+pub fn check(table: &TableInfo, ctx: &StatementContext) -> Result<()> {
+    let Some(partitioning) = &table.partitioning else { return Ok(()) };
+    if !table.foreign_keys.is_empty() {
+        return Err(no_foreign_keys());
+    }
+    let physical = partitioning.physical().count() as u64;
+    if physical > PARTITIONS_MAX {
+        return Err(too_many());
+    }
+    check_names(partitioning)?;
+    let names = BindContext { statement: ctx, param_types: &[] };
+    check_order(partitioning, &partition_key(table, &partitioning.function, names)?.types())?;
+    let router = bind_router(table, names)?.ok_or_else(|| Error::internal("no partitioning"))?;
+    let columns = router.offsets();
+    for index in table.indexes.iter().filter(|index| index.unique) {
+        let has = |offset: &usize| index.columns.iter().any(|p| p.offset == *offset && p.prefix.is_none());
+        if !columns.iter().all(has) {
+            let kind = if index.primary { "PRIMARY KEY" } else { "UNIQUE INDEX" };
+            let message = format!(
+                "A {kind} must include all columns in the table's partitioning function (prefixed columns are not considered)."
+            );
+            return Err(refused(1503, message));
+        }
+    }
+    Ok(())
+}
+
+pub fn no_foreign_keys() -> Error {
+    refused(1506, "Foreign keys are not yet supported in conjunction with partitioning")
+}
+
+fn check_names(partitioning: &Partitioning) -> Result<()> {
+    let mut names = std::collections::HashSet::new();
+    for partition in &partitioning.partitions {
+        for info in std::iter::once(partition).chain(&partition.subpartitions) {
+            if !names.insert(info.name.to_lowercase()) {
+                return Err(refused(1517, format!("Duplicate partition name {}", info.name)));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Ranges follow each other, and no value is in two lists.
+fn check_order(partitioning: &Partitioning, types: &[FieldType]) -> Result<()> {
+    let eval = EvalContext::default();
+    let (mut last, mut known) = (Vec::new(), std::collections::HashSet::new());
+    let count = partitioning.partitions.len();
+    for (place, partition) in partitioning.partitions.iter().enumerate() {
+        match &partition.values {
+            PartitionValues::None => {}
+            PartitionValues::LessThan(end) => {
+                if place + 1 < count && end.iter().all(|value| *value == PartitionValue::MaxValue) {
+                    return Err(refused(1481, "MAXVALUE can only be used in last partition definition"));
+                }
+                let end = encode_all(end, types, &eval)?;
+                if end <= last {
+                    return Err(refused(
+                        1493,
+                        "VALUES LESS THAN value must be strictly increasing for each partition",
+                    ));
+                }
+                last = end;
+            }
+            PartitionValues::In(list) => {
+                for value in list {
+                    if !known.insert(encode_all(value, types, &eval)?) {
+                        return Err(refused(
+                            1495,
+                            "Multiple definition of same constant in list partitioning",
+                        ));
+                    }
+                }
+            }
+        }
+    }
+    Ok(())
+}
+
+/// What must hold of a table with partitions that was altered: the columns that they depend on are there as they were. With another type they
+/// may give other partitions.
+pub fn check_altered(old: &TableInfo, altered: &mut Altered, ctx: &StatementContext) -> Result<()> {
+    let new = &altered.table;
+    let mut moves = false;
+    let names = BindContext { statement: ctx, param_types: &[] };
+    let kept = old.partitioning.as_ref().map(|old| &old.function)
+        == new.partitioning.as_ref().map(|new| &new.function);
+    if kept && let Some(router) = bind_router(old, names)? {
+        for offset in router.offsets() {
+            let column = &old.columns[offset];
+            let now = new.columns.iter().find(|now| now.id == column.id && now.name == column.name);
+            let Some(now) = now else {
+                let message = format!(
+                    "Column '{}' has a partitioning function dependency and cannot be dropped or renamed.",
+                    column.name
+                );
+                return Err(refused(3855, message));
+            };
+            if now.ty.clone().with_not_null(false) != column.ty.clone().with_not_null(false) {
+                moves = true;
+            }
+        }
+    }
+    if new.partitioning.is_some() && !ctx.schema.referrers(old.id).is_empty() {
+        return Err(no_foreign_keys());
+    }
+    check(new, ctx)?;
+    if moves {
+        altered.store_anew(Way::Copy);
+    }
+    Ok(())
+}

@@ -1,0 +1,135 @@
+//! Table options: what changes something here, and what is kept only to be shown again.
+
+use rutile_expr::SqlMode;
+use rutile_expr::context::Level;
+
+use rutile_catalog::model::engine;
+use rutile_error::{Error, Result};
+use rutile_parser::ast::{CreateTable, TableOption};
+use rutile_planner::context::{StatementContext, VariableScope};
+
+/// What options say about a table.
+#[derive(Debug, Default)]
+pub struct Options {
+    pub charset: Option<String>,
+    pub collate: Option<String>,
+    pub comment: Option<String>,
+    pub auto_increment: Option<u64>,
+    /// Those that are only shown: name in upper case, and value; `None` takes the option away.
+    pub others: Vec<(String, Option<String>)>,
+}
+
+impl Options {
+    /// Puts the options that are only shown among a table's.
+    pub fn keep(self, options: &mut Vec<(String, String)>) {
+        for (name, value) in self.others {
+            options.retain(|(other, _)| *other != name);
+            options.extend(value.map(|value| (name, value)));
+        }
+    }
+}
+
+/// Reads the options of this table; the last of each kind counts.
+pub fn read(list: &[TableOption], table: &str) -> Result<Options> {
+    let mut options = Options::default();
+    let engine = list.iter().rev().find_map(|option| match option {
+        TableOption::Engine(name) => engine::named(name),
+        _ => None,
+    });
+    let other_engine = engine.is_some_and(|engine| engine != engine::INNODB);
+    for option in list {
+        match option {
+            TableOption::Engine(name) => {
+                let engine =
+                    engine::named(name).map(|name| Some(name).filter(|name| *name != engine::INNODB));
+                let value = engine.map(|engine| (engine::OPTION.to_owned(), engine.map(str::to_owned)));
+                options.others.extend(value);
+            }
+            TableOption::AutoIncrement(value) => options.auto_increment = Some(*value),
+            TableOption::Charset(name) => options.charset = Some(name.clone()),
+            TableOption::Collate(name) => options.collate = Some(name.clone()),
+            TableOption::Comment(text) => options.comment = Some(text.clone()),
+            TableOption::RowFormat(format) if format == "FIXED" && !other_engine => {
+                return Err(Error::NoSuchEngineOption { table: table.to_owned() });
+            }
+            TableOption::RowFormat(format) => {
+                let value = (format != "DEFAULT").then(|| format.clone());
+                options.others.push(("ROW_FORMAT".into(), value));
+            }
+            TableOption::Other { name, value } => options.others.extend(shown(name, value, table)?),
+        }
+    }
+    Ok(options)
+}
+
+/// What SHOW CREATE TABLE makes of an option; `None` if nothing is ever seen of it.
+fn shown(name: &str, value: &str, table: &str) -> Result<Option<(String, Option<String>)>> {
+    let text = value.trim_matches(['\'', '"', '`']);
+    let number = || text.parse::<u64>().unwrap_or(u64::MAX).min(u64::from(u32::MAX));
+    let kept = match name {
+        "MIN_ROWS" | "MAX_ROWS" | "AVG_ROW_LENGTH" | "KEY_BLOCK_SIZE" | "STATS_SAMPLE_PAGES" => {
+            (!text.eq_ignore_ascii_case("default") && number() > 0).then(|| number().to_string())
+        }
+        "PACK_KEYS" | "STATS_PERSISTENT" | "STATS_AUTO_RECALC" => {
+            (!text.eq_ignore_ascii_case("default")).then(|| text.to_owned())
+        }
+        "CHECKSUM" | "TABLE_CHECKSUM" | "DELAY_KEY_WRITE" => (number() > 0).then(|| "1".to_owned()),
+        "COMPRESSION" if !["", "zlib", "lz4", "none"].contains(&text.to_lowercase().as_str()) => {
+            return Err(Error::NoSuchEngineOption { table: table.to_owned() });
+        }
+        "INDEX DIRECTORY" => return Err(Error::NoSuchEngineOption { table: table.to_owned() }),
+        "ENGINE_ATTRIBUTE" => {
+            let message = "Storage engine 'InnoDB' does not support ENGINE_ATTRIBUTE.".to_owned();
+            return Err(Error::Mysql { code: 3981, state: "HY000", message });
+        }
+        "DATA DIRECTORY" => {
+            let message = "The DATA DIRECTORY location must be in a known directory.".to_owned();
+            return Err(Error::Mysql { code: 3121, state: "HY000", message });
+        }
+        "CONNECTION" | "COMPRESSION" => (!text.is_empty()).then(|| text.to_owned()),
+        "INSERT_METHOD" | "PASSWORD" | "UNION" => return Ok(None),
+        "ENCRYPTION" if text.eq_ignore_ascii_case("n") => return Ok(None),
+        "TABLESPACE" if ["innodb_file_per_table", "innodb_system"].contains(&text) => Some(text.to_owned()),
+        "TABLESPACE" => {
+            let message = format!("Tablespace {text} doesn't exist.");
+            return Err(Error::Mysql { code: 3510, state: "HY000", message });
+        }
+        _ => return Err(Error::not_supported(name)),
+    };
+    let name = if name == "TABLE_CHECKSUM" { "CHECKSUM" } else { name };
+    Ok(Some((name.to_owned(), kept)))
+}
+
+/// The engine of new tables that name none.
+pub fn default_engine(temporary: bool, ctx: &StatementContext) -> Result<TableOption> {
+    let variable = if temporary { "default_tmp_storage_engine" } else { "default_storage_engine" };
+    let (engine, _) = ctx.environment.variable(Some(VariableScope::Session), variable)?;
+    Ok(TableOption::Engine(engine.as_str().unwrap_or(engine::INNODB).to_owned()))
+}
+
+/// Refuses engines that MySQL does not know, or says that another one takes their place, as sql_mode wants it: the default one in a new
+/// table, and the one that it has in another.
+pub fn check_engines<'o>(
+    options: impl IntoIterator<Item = &'o TableOption>,
+    created: Option<&CreateTable>,
+    ctx: &StatementContext,
+) -> Result<()> {
+    for option in options {
+        let TableOption::Engine(name) = option else { continue };
+        if engine::named(name).is_some() {
+            continue;
+        }
+        let unknown = Error::UnknownStorageEngine { engine: name.clone() };
+        if ctx.eval.sql_mode.contains(SqlMode::NO_ENGINE_SUBSTITUTION) {
+            return Err(unknown);
+        }
+        ctx.eval.warnings.push(Level::Warning, unknown.code(), unknown.to_string());
+        if let Some(create) = created
+            && let TableOption::Engine(instead) = default_engine(create.temporary, ctx)?
+        {
+            let instead = format!("Using storage engine {instead} for table '{}'", create.name.name);
+            ctx.eval.warnings.push(Level::Warning, 1266, instead);
+        }
+    }
+    Ok(())
+}

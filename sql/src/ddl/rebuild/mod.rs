@@ -1,0 +1,296 @@
+//! Stores the rows of a table anew, as another one: for what changes how they are stored.
+//!
+//! Small optimistic transactions copy them in the order of their keys. Nobody writes to the old table meanwhile, and nobody knows the new one.
+
+pub(crate) mod online;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use rutile_client::{Client, KeyRange, ScanOptions, Snapshot, Transaction, TxnOptions};
+use rutile_expr::convert::assignment;
+use rutile_expr::types::Datum;
+use rutile_expr::{EvalContext, Expr, Input, OnBadValue, Volatility};
+
+use rutile_catalog::model::{ColumnInfo, HandleKind, TableInfo};
+use rutile_catalog::table::array_key::Seen;
+use rutile_catalog::table::constraint;
+use rutile_catalog::table::constraint::{RowAt, Slot};
+use rutile_catalog::table::{Handle, Row, auto_id, index, row};
+use rutile_error::{Error, Result};
+use rutile_planner::binder::{BindContext, bind_defaults, bind_rules};
+use rutile_planner::context::{RowRules, StatementContext};
+
+use super::alter::algorithm::Way;
+use super::job::progress::Progress;
+
+/// Rows per transaction.
+const BATCH_ROWS: usize = 1024;
+
+/// What was copied.
+pub struct Copied {
+    pub rows: u64,
+    /// The next AUTO_INCREMENT value, 0 without such a column.
+    pub next_auto_id: u64,
+}
+
+/// Copies all rows.
+pub async fn rows(mut copy: Copier, ctx: &StatementContext, progress: &Progress) -> Result<Copied> {
+    for id in copy.old.ids_beside(&copy.new) {
+        let mut range = row::row_range(id);
+        while let Some(next) = copy.batch(&range, &ctx.client).await? {
+            ctx.check_cancelled()?;
+            progress.add_rows(copy.row as u64 - progress.rows().0.min(copy.row as u64));
+            range.start = next;
+        }
+    }
+    let next_auto_id =
+        copy.new.auto_column().filter(|_| copy.last_auto_id > 0).map_or(0, |_| copy.last_auto_id + 1);
+    Ok(Copied { rows: copy.row as u64, next_auto_id })
+}
+
+/// Virtual columns whose values nobody looks at, as no index has them: what does not fit is bent, without a word.
+#[derive(Clone)]
+struct Unjudged {
+    offsets: Vec<usize>,
+    eval: Arc<EvalContext>,
+}
+
+impl Unjudged {
+    /// MySQL computes them all where it copies rows itself.
+    fn of(new: &TableInfo, way: Way, eval: &EvalContext) -> Unjudged {
+        let is_one = |(offset, column): &(usize, &ColumnInfo)| {
+            way < Way::Copy
+                && column.is_virtual()
+                && !new.indexes.iter().any(|index| index.columns.iter().any(|part| part.offset == *offset))
+        };
+        let offsets = new.columns.iter().enumerate().filter(is_one).map(|(offset, _)| offset).collect();
+        let eval = EvalContext { on_bad_value: OnBadValue::Warn, ..eval.for_folding() };
+        Unjudged { offsets, eval: Arc::new(eval) }
+    }
+}
+
+/// How rows of one table become rows of another.
+#[derive(Clone)]
+pub struct Copier {
+    pub old: Arc<TableInfo>,
+    pub new: Arc<TableInfo>,
+    /// Of new columns, what each row computes.
+    defaults: Vec<(usize, Expr)>,
+    rules: Arc<RowRules>,
+    unjudged: Unjudged,
+    pub eval: Arc<EvalContext>,
+    /// The number of the last row, as messages count them.
+    row: usize,
+    /// Of the rows so far.
+    pub last_auto_id: u64,
+    /// Some row had no number and was given one.
+    pub has_numbered: bool,
+}
+
+impl Copier {
+    /// From one definition to another. `way`: how MySQL goes about it.
+    pub fn new(
+        old: &Arc<TableInfo>,
+        new: &Arc<TableInfo>,
+        way: Way,
+        ctx: &StatementContext,
+    ) -> Result<Copier> {
+        let is_new =
+            |(offset, _): &(usize, Expr)| old.columns.iter().all(|old| old.id != new.columns[*offset].id);
+        let names = BindContext { statement: ctx, param_types: &[] };
+        let mut defaults = bind_defaults("", new, names)?;
+        defaults.retain(is_new);
+        let eval = constraint::dml_context(&ctx.eval, false);
+        Ok(Copier {
+            old: Arc::clone(old),
+            new: Arc::clone(new),
+            defaults,
+            rules: Arc::new(bind_rules(new, names)?),
+            unjudged: Unjudged::of(new, way, &eval),
+            eval,
+            row: 0,
+            last_auto_id: 0,
+            has_numbered: false,
+        })
+    }
+
+    /// Whether a row has the same new form each time.
+    pub fn is_repeatable(&self) -> bool {
+        let mut exprs = self.defaults.iter().chain(&self.rules.generated).map(|(_, expr)| expr);
+        exprs.all(|expr| expr.volatility() < Volatility::Volatile)
+    }
+
+    /// The same, with warnings of its own.
+    #[must_use]
+    pub fn aside(&self) -> Copier {
+        let eval = EvalContext { on_bad_value: self.eval.on_bad_value, ..self.eval.for_folding() };
+        Copier { eval: Arc::new(eval), ..self.clone() }
+    }
+
+    /// Fails for the first row that cannot be copied.
+    pub async fn judge(&self, at: &Snapshot, ctx: &StatementContext) -> Result<()> {
+        let mut copy = self.clone();
+        for id in self.old.ids_beside(&self.new) {
+            let mut pages = at.scan(row::row_range(id), ScanOptions::default());
+            while let Some(page) = pages.next_page().await? {
+                ctx.check_cancelled()?;
+                page.iter().try_for_each(|pair| copy.row(&pair.key, &pair.value).map(drop))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// A stored row in its new form, and the key it has then. A hidden key stays.
+    pub fn row(&mut self, key: &Bytes, value: &Bytes) -> Result<(Row, Handle)> {
+        let old = row::handle_of_row_key(&self.old, key)?;
+        let stored = row::decode_row(&self.eval, &self.old, &old, value)?;
+        let row = self.converted(&stored)?;
+        let handle = match self.new.handle {
+            HandleKind::Hidden => old,
+            HandleKind::Int { .. } | HandleKind::Common => index::handle_of_row(&self.eval, &self.new, &row)?
+                .ok_or_else(|| Error::internal("a row has no primary key"))?,
+        };
+        Ok((row, handle))
+    }
+
+    /// Copies the first rows of a range; gives where the next batch begins.
+    async fn batch(&mut self, range: &KeyRange, client: &Client) -> Result<Option<Bytes>> {
+        let txn = client.begin(TxnOptions::default()).await?;
+        let options = ScanOptions { limit: Some(BATCH_ROWS), ..ScanOptions::default() };
+        let pairs = txn.scan(range.clone(), options).await?.collect().await?;
+        let Some(last) = pairs.last() else {
+            txn.rollback().await?;
+            return Ok(None);
+        };
+        let next = KeyRange::point(&last.key).end;
+        let mut entries = Vec::with_capacity(pairs.len());
+        for pair in &pairs {
+            let (row, mut handle) = self.row(&pair.key, &pair.value)?;
+            if self.new.handle == HandleKind::Hidden {
+                handle = Handle::of_i64(auto_id::next_row_id(client, self.new.id).await?);
+            }
+            self.write(row, &handle, &mut entries)?;
+        }
+        self.put(entries, &txn).await?;
+        txn.commit().await?;
+        Ok(Some(next))
+    }
+
+    /// Writes what belongs to new rows, unless something is there already that must not be twice.
+    pub async fn put(&self, entries: Vec<Written>, txn: &Transaction) -> Result<()> {
+        let distinct = entries.iter().filter(|entry| entry.unique.is_some()).map(|entry| entry.key.clone());
+        let mut taken: HashMap<Bytes, Bytes> = txn.batch_get(distinct.collect()).await?;
+        for Written { key, value, unique } in entries {
+            if let Some((index, row)) = unique
+                && taken.insert(key.clone(), Bytes::new()).is_some()
+            {
+                return Err(index::duplicate(&self.new, &self.new.indexes[index], &row));
+            }
+            txn.put(key, value)?;
+        }
+        Ok(())
+    }
+
+    /// The partition that a new row belongs to, or the table.
+    pub fn table_of(&self, row: &Row) -> Result<&TableInfo> {
+        match &self.rules.router {
+            Some(router) => router.table_of(&self.eval, &self.new, row),
+            None => Ok(&self.new),
+        }
+    }
+
+    /// What is stored of a row: itself, and an entry per index.
+    pub fn write(&self, row: Row, handle: &Handle, written: &mut Vec<Written>) -> Result<()> {
+        let row = Arc::new(row);
+        let table = self.table_of(&row)?;
+        let value = row::encode_row(&self.eval, &self.new, &row)?;
+        let clustered = self.new.indexes.iter().position(|index| self.new.is_clustered(index));
+        let unique = clustered.map(|index| (index, Arc::clone(&row)));
+        written.push(Written { key: row::row_key(table.id, handle), value, unique });
+        for (position, index) in self.new.indexes.iter().enumerate() {
+            if Some(position) != clustered {
+                for seen in Seen::of(&self.new, index, &row).rows() {
+                    let entry = index::entry(&self.eval, table, index, seen, handle)?;
+                    let unique = entry.distinct.then(|| (position, Arc::clone(&row)));
+                    written.push(Written { key: entry.key, value: entry.value, unique });
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// A row as the new table has it.
+    fn converted(&mut self, stored: &[Datum]) -> Result<Row> {
+        self.row += 1;
+        let mut row = Vec::with_capacity(self.new.columns.len());
+        let new = Arc::clone(&self.new);
+        for column in &new.columns {
+            let value = match self.old.columns.iter().position(|old| old.id == column.id) {
+                _ if column.generated.is_some() => Datum::Null,
+                Some(offset) => self.value(stored[offset].clone(), &self.old.columns[offset], column)?,
+                None => constraint::origin_default(&self.eval, column)?,
+            };
+            row.push(if column.auto_increment { self.numbered(value, column)? } else { value });
+        }
+        for (offset, expr) in &self.defaults {
+            let value = expr.eval_value(&self.eval, &Input::Row(&row))?.get(expr.field_type(), 0);
+            let slot = Slot { table: &self.new.name, column: &self.new.columns[*offset], row: self.row };
+            row[*offset] = constraint::convert(&self.eval, value, expr.field_type(), slot)?;
+        }
+        for generated in &self.rules.generated {
+            let unjudged = self.unjudged.offsets.contains(&generated.0);
+            let eval = if unjudged { &self.unjudged.eval } else { &self.eval };
+            let at = RowAt::changed(self.row, unjudged);
+            constraint::generate(eval, &self.new, std::slice::from_ref(generated), &mut row, at)?;
+        }
+        constraint::check_conditions(&self.eval, &self.rules.checks, &row)?;
+        Ok(row)
+    }
+
+    fn value(&self, value: Datum, old: &ColumnInfo, column: &ColumnInfo) -> Result<Datum> {
+        if value.is_null() {
+            return match column.ty.not_null && !column.auto_increment {
+                true if self.eval.sql_mode.is_strict() => Err(Error::InvalidUseOfNull),
+                true => Ok(assignment::implicit_default(&column.ty)),
+                false => Ok(value),
+            };
+        }
+        match constraint::convert(
+            &self.eval,
+            value,
+            &old.ty,
+            Slot { table: &self.new.name, column, row: self.row },
+        ) {
+            Err(Error::Mysql { code: 1406, .. }) => {
+                Err(Error::DataTruncated { column: column.name.clone(), row: self.row })
+            }
+            result => result,
+        }
+    }
+
+    /// Rows without a number get the next one.
+    fn numbered(&mut self, value: Datum, column: &ColumnInfo) -> Result<Datum> {
+        let number = match value {
+            Datum::Int(number) => u64::try_from(number).unwrap_or(1),
+            Datum::UInt(number) => number,
+            _ => 0,
+        };
+        self.last_auto_id = self.last_auto_id.max(number);
+        if number > 0 {
+            return Ok(value);
+        }
+        self.has_numbered = true;
+        self.last_auto_id += 1;
+        let next = self.last_auto_id;
+        Ok(if column.ty.unsigned { Datum::UInt(next) } else { Datum::Int(next as i64) })
+    }
+}
+
+/// A key and its value, and which index of which row forbids others to have it.
+pub struct Written {
+    pub key: Bytes,
+    pub value: Bytes,
+    pub unique: Option<(usize, Arc<Row>)>,
+}

@@ -1,0 +1,356 @@
+//! What all sessions of one SQL server share: the cluster's client, the catalog, global variables, accounts, and the
+//! register of connections for SHOW PROCESSLIST and KILL.
+
+pub mod account_usage;
+pub mod connection;
+pub(crate) mod gc;
+
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use bytes::Bytes;
+use dashmap::DashMap;
+use parking_lot::{Mutex, RwLock};
+use rutile_client::{Client, Transaction};
+use rutile_expr::{Budget, Stage};
+use tokio::sync::OnceCell;
+use tokio_util::sync::CancellationToken;
+
+use self::account_usage::AccountUse;
+use self::connection::Connection;
+use self::connection::Now;
+use super::variables::lookup;
+use super::variables::value_in;
+use super::variables::{Value, Values};
+use crate::config::Config;
+use crate::plan_cache::TextPlans;
+use crate::plan_cache::baseline::Proofs;
+use rutile_catalog::Catalog;
+use rutile_catalog::model::job::JobState;
+use rutile_catalog::statistics::Statistics;
+use rutile_catalog::statistics::worker::AutoAnalyze;
+use rutile_error::{Error, Result};
+use rutile_monitor::audit::AuditLog;
+use rutile_monitor::secrets;
+use rutile_monitor::slow_log;
+use rutile_monitor::slow_log::SlowLog;
+use rutile_monitor::statements::Statements;
+use rutile_planner::context::{Process, StatementTxn};
+use rutile_planner::plan::Plan;
+
+/// The MySQL version whose behaviour this server has, with our own behind it.
+pub const VERSION: &str = concat!("8.4.6-rutile-", env!("CARGO_PKG_VERSION"));
+/// `@@version_comment`
+pub const VERSION_COMMENT: &str = "Rutile, a distributed SQL database (Apache License 2.0)";
+
+/// What all sessions of one SQL server share.
+pub struct Instance {
+    /// The cluster.
+    pub client: Client,
+    /// Databases and tables, kept current.
+    pub catalog: Arc<Catalog>,
+    /// What is known of the tables' values.
+    pub statistics: Arc<Statistics>,
+    /// Plans of texts.
+    pub texts: Arc<TextPlans>,
+    /// Settings given at start.
+    pub config: Config,
+    /// What accounts with limits have used.
+    pub account_use: Arc<AccountUse>,
+    /// Counters of SHOW STATUS.
+    pub counters: Counters,
+    /// What its statements have done, by digest.
+    pub statements: Arc<Statements>,
+    /// Which statistics plans have proven themselves by.
+    pub proofs: Proofs,
+    /// The slow-query log.
+    pub slow_log: Arc<SlowLog>,
+    /// Who has logged in, and who was allowed what.
+    pub audit: AuditLog,
+    /// What all statements may take together.
+    pub memory: Arc<Budget>,
+    globals: RwLock<Arc<Values>>,
+    connections: DashMap<u64, Arc<Connection>>,
+    next_connection_id: AtomicU64,
+    started: Instant,
+    /// Set when the server stops: no new statements.
+    pub shutdown: CancellationToken,
+}
+
+/// Counters of SHOW STATUS and `/metrics`.
+#[derive(Debug, Default)]
+pub struct Counters {
+    /// Connections ever made.
+    pub connections: AtomicU64,
+    /// Connections refused or broken before log-in.
+    pub aborted_connects: AtomicU64,
+    /// Statements the clients sent.
+    pub questions: AtomicU64,
+    /// Statements that failed.
+    pub errors: AtomicU64,
+    /// Prepared statements open at present.
+    pub prepared: AtomicU64,
+    /// Rows sent.
+    pub rows_sent: AtomicU64,
+    /// SELECTs.
+    pub com_select: AtomicU64,
+    /// INSERTs and REPLACEs.
+    pub com_insert: AtomicU64,
+    /// UPDATEs.
+    pub com_update: AtomicU64,
+    /// DELETEs.
+    pub com_delete: AtomicU64,
+    /// COMMITs.
+    pub com_commit: AtomicU64,
+    /// ROLLBACKs.
+    pub com_rollback: AtomicU64,
+    /// Statements run again after a conflict.
+    pub retries: AtomicU64,
+}
+
+impl Counters {
+    /// One more.
+    pub fn count(counter: &AtomicU64) {
+        counter.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+impl Instance {
+    /// The shared state of a server over a cluster.
+    pub fn new(config: Config, client: Client, catalog: Arc<Catalog>) -> Arc<Instance> {
+        let globals = start_values(&config);
+        let instance = Arc::new(Instance {
+            client,
+            catalog,
+            statistics: Arc::default(),
+            texts: Arc::default(),
+            audit: AuditLog::new(config.audit_log_file.clone()),
+            memory: Budget::new(config.memory_limit_bytes()),
+            config,
+            account_use: Arc::default(),
+            statements: Arc::default(),
+            proofs: Proofs::default(),
+            slow_log: Arc::default(),
+            counters: Counters::default(),
+            globals: RwLock::new(Arc::new(globals)),
+            connections: DashMap::new(),
+            next_connection_id: AtomicU64::new(1),
+            started: Instant::now(),
+            shutdown: CancellationToken::new(),
+        });
+        if let Err(error) = instance.configure_slow_log() {
+            tracing::error!(%error, "the slow-query log cannot be written: see slow_query_log_file in the configuration");
+        }
+        instance
+    }
+
+    /// The global variables that differ from their defaults.
+    pub fn globals(&self) -> Arc<Values> {
+        self.globals.read().clone()
+    }
+
+    /// When tables are analyzed without being asked for.
+    pub fn auto_analyze(&self) -> AutoAnalyze {
+        let globals = self.globals();
+        let value = |name: &str| {
+            super::variables::lookup(name).ok().map(|known| super::variables::value_in(&globals, known))
+        };
+        let ratio = match value("rutile_auto_analyze_ratio") {
+            Some(Value::Double(ratio)) => ratio,
+            _ => 0.5,
+        };
+        AutoAnalyze {
+            enabled: value("rutile_auto_analyze").is_some_and(|on| on.is_on()),
+            ratio,
+            rows_min: value("rutile_auto_analyze_min_rows").map_or(1, |rows| rows.as_u64()),
+        }
+    }
+
+    /// Sets a global variable.
+    pub fn set_global(&self, name: &'static str, value: Value) {
+        let mut globals = self.globals.write();
+        Arc::make_mut(&mut globals).insert(name, value);
+    }
+
+    /// Registers a new connection; error 1040 when there are too many.
+    pub fn connect(&self, host: String) -> Result<Arc<Connection>> {
+        let max = match self.globals.read().get("max_connections") {
+            Some(value) => value.as_u64(),
+            None => u64::from(self.config.max_connections),
+        };
+        Counters::count(&self.counters.connections);
+        // One is kept for whoever must clean up.
+        if self.connections.len() as u64 > max {
+            return Err(Error::TooManyConnections);
+        }
+        let ended = CancellationToken::new();
+        let id = self.next_connection_id.fetch_add(1, Ordering::Relaxed);
+        let now = Now {
+            user: "unauthenticated user".to_owned(),
+            database: None,
+            command: "Connect",
+            since: Instant::now(),
+            statement: None,
+            transaction: Weak::new(),
+            plan: None,
+            cancel: ended.child_token(),
+        };
+        let connection = Arc::new(Connection {
+            id,
+            host,
+            ended,
+            killed: Arc::new(AtomicBool::new(false)),
+            stage: Arc::default(),
+            lost: AtomicBool::new(false),
+            now: Mutex::new(now),
+        });
+        self.connections.insert(id, Arc::clone(&connection));
+        Ok(connection)
+    }
+
+    /// Forgets a connection.
+    pub fn disconnect(&self, id: u64) {
+        self.connections.remove(&id);
+    }
+
+    /// The connection with this id.
+    pub fn connection(&self, id: u64) -> Option<Arc<Connection>> {
+        self.connections.get(&id).map(|entry| Arc::clone(&entry))
+    }
+
+    /// How many connections there are.
+    pub fn connection_count(&self) -> usize {
+        self.connections.len()
+    }
+
+    /// How many of them run a statement.
+    pub fn running_count(&self) -> usize {
+        self.connections.iter().filter(|entry| entry.is_busy()).count()
+    }
+
+    /// Ends every connection, as the server stops.
+    pub fn kill_all(&self) {
+        for entry in &self.connections {
+            entry.lost.store(true, Ordering::Relaxed);
+            entry.kill();
+        }
+    }
+
+    /// SHOW PROCESSLIST, by id.
+    pub fn processes(&self) -> Vec<Process> {
+        let mut processes: Vec<_> = self.connections.iter().map(|entry| entry.process()).collect();
+        processes.sort_by_key(|process| process.id);
+        processes
+    }
+
+    /// Seconds since the server started.
+    pub fn uptime_seconds(&self) -> u64 {
+        self.started.elapsed().as_secs()
+    }
+
+    /// SHOW STATUS.
+    pub fn status(&self) -> Vec<(String, String)> {
+        let get = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
+        let counters = &self.counters;
+        let ended = self.catalog.tally.all();
+        let done = |(_, end, _): &&(_, &str, _)| *end == JobState::Done.name();
+        let jobs_done = ended.iter().filter(done).map(|(_, _, ended)| ended.jobs).sum();
+        let numbers = [
+            ("Aborted_clients", 0),
+            ("Aborted_connects", get(&counters.aborted_connects)),
+            ("Com_commit", get(&counters.com_commit)),
+            ("Com_delete", get(&counters.com_delete)),
+            ("Com_insert", get(&counters.com_insert)),
+            ("Com_rollback", get(&counters.com_rollback)),
+            ("Com_select", get(&counters.com_select)),
+            ("Com_update", get(&counters.com_update)),
+            ("Connections", get(&counters.connections)),
+            ("Ddl_jobs_done", jobs_done),
+            ("Ddl_jobs_failed", ended.iter().map(|(_, _, ended)| ended.jobs).sum::<u64>() - jobs_done),
+            ("Ddl_jobs_running", self.catalog.job_count() as u64),
+            ("Ddl_rows_done", ended.iter().map(|(_, _, ended)| ended.rows).sum()),
+            ("Ddl_schema_version", self.catalog.snapshot().version() as u64),
+            ("Open_tables", 0),
+            ("Opened_tables", 0),
+            ("Prepared_stmt_count", get(&counters.prepared)),
+            ("Queries", get(&counters.questions)),
+            ("Questions", get(&counters.questions)),
+            ("Rutile_memory_limit_bytes", self.memory.limit_bytes() as u64),
+            ("Rutile_memory_used_bytes", self.memory.used_bytes() as u64),
+            ("Rutile_plans_kept", get(&self.proofs.kept)),
+            ("Rutile_plans_replaced", get(&self.proofs.replaced)),
+            ("Rutile_statement_retries", get(&counters.retries)),
+            ("Slow_queries", get(&self.slow_log.queries)),
+            ("Threads_connected", self.connections.len() as u64),
+            ("Threads_running", self.running_count() as u64),
+            ("Uptime", self.uptime_seconds()),
+        ];
+        numbers.into_iter().map(|(name, value)| (name.to_owned(), value.to_string())).collect()
+    }
+}
+
+fn start_values(config: &Config) -> Values {
+    let mut values = Values::default();
+    values.insert("version", Value::text(VERSION));
+    values.insert("version_comment", Value::text(VERSION_COMMENT));
+    values.insert("port", Value::UInt(u64::from(config.addr.port())));
+    values.insert("bind_address", Value::text(config.addr.ip().to_string()));
+    values.insert("max_connections", Value::UInt(u64::from(config.max_connections)));
+    values.insert("require_secure_transport", Value::Bool(config.tls.require));
+    values.insert("rutile_mem_quota_query", Value::UInt(config.query_quota_bytes() as u64));
+    let slow_log = config.slow_query_log_file.as_deref().unwrap_or(Path::new("slow.log"));
+    values.insert("slow_query_log", Value::Bool(config.slow_query_log));
+    values.insert("slow_query_log_file", Value::text(slow_log.display().to_string()));
+    values.insert("long_query_time", Value::Double(config.long_query_time_seconds));
+    if let Some(directory) = &config.secure_file_priv {
+        values.insert("secure_file_priv", Value::text(directory.as_str()));
+    }
+    if let Ok(hostname) = std::fs::read_to_string("/etc/hostname") {
+        values.insert("hostname", Value::text(hostname.trim()));
+    }
+    values
+}
+
+/// Microseconds since 1970, UTC.
+pub fn now_micros() -> i64 {
+    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    i64::try_from(since.as_micros()).unwrap_or(i64::MAX)
+}
+
+impl Instance {
+    /// Tells the slow-query log what the variables say.
+    pub fn configure_slow_log(&self) -> std::io::Result<()> {
+        let globals = self.globals();
+        let value = |name| value_in(&globals, lookup(name).expect("a name of the table"));
+        let output = value("log_output");
+        let logs_to = |place| output.as_str().split(',').any(|word| word == place);
+        let none = logs_to("NONE");
+        self.slow_log.configure(slow_log::Settings {
+            on: value("slow_query_log").is_on(),
+            path: value("slow_query_log_file").as_str().to_owned(),
+            to_file: logs_to("FILE") && !none,
+            to_table: logs_to("TABLE") && !none,
+            scans: value("log_queries_not_using_indexes").is_on(),
+            scans_per_minute: value("log_throttle_queries_not_using_indexes").as_u64(),
+            admin_statements: value("log_slow_admin_statements").is_on(),
+            extra: value("log_slow_extra").is_on(),
+            local_time: value("log_timestamps").as_str() == "SYSTEM",
+            header: header(&globals),
+        })
+    }
+}
+
+/// What MySQL's begins with: tools skip it if it starts with the program's path and names a socket.
+fn header(globals: &Values) -> String {
+    let value = |name| value_in(globals, lookup(name).expect("a name of the table")).show();
+    let program = std::env::current_exe().unwrap_or_else(|_| "/rutile".into());
+    format!(
+        "{}, Version: {} ({}). started with:\nTcp port: {}  Unix socket: none\nTime                 Id Command    Argument\n",
+        program.display(),
+        value("version"),
+        value("version_comment"),
+        value("port"),
+    )
+}

@@ -1,0 +1,115 @@
+//! Plans of statements, as scripts: a statement, then what EXPLAIN prints of it or the error it gets. `UPDATE_GOLDENFILES=1` writes
+//! what the scripts answer now; read the diff.
+
+#[cfg(test)]
+mod planning_time;
+
+use std::fmt::Write as _;
+use std::path::Path;
+use std::sync::{Arc, OnceLock};
+
+use async_trait::async_trait;
+use parking_lot::Mutex;
+use rutile_client::{
+    Client, PdRequest, PdResponse, StoreRequest, StoreResponse, Timestamp, Transport, TransportError, TxnMode,
+};
+use rutile_expr::types::{Collation, Datum, FieldType};
+use rutile_expr::{Budget, EvalContext};
+use rutile_proto::ids::{ClusterId, StoreId};
+use tokio_util::sync::CancellationToken;
+
+use crate::test_context::context;
+use rutile_catalog::model::{DatabaseId, DatabaseInfo, InfoSchema, TableId, TableInfo};
+use rutile_catalog::privilege::{Access, AccountName};
+use rutile_catalog::temporary::TemporaryTables;
+use rutile_error::{Error, Result};
+use rutile_parser::ParseOptions;
+use rutile_parser::ast;
+use rutile_parser::parse_first;
+use rutile_planner::binder::{BindContext, plan};
+use rutile_planner::context::{
+    Effects, Environment, Process, Settings, StatementContext, StatementTxn, VariableScope,
+};
+use rutile_planner::plan::explain::describe;
+use rutile_planner::plan::explain_format::node_rows;
+
+pub(crate) fn parse(sql: &str) -> Result<(ast::Statement, usize)> {
+    parse_first(sql.as_bytes(), ParseOptions::default()).map(|parsed| (parsed.statement, parsed.params))
+}
+
+/// One statement's answer.
+pub(crate) fn answer(sql: &str, tables: &mut Vec<Arc<TableInfo>>) -> String {
+    let (statement, params) = match parse(sql) {
+        Ok(parsed) => parsed,
+        Err(error) => return format!("ERROR {}: {error}\n", error.code()),
+    };
+    let ctx = context(tables);
+    if let ast::Statement::CreateTable(create) = &statement {
+        let mut table =
+            crate::ddl::definition::create_table::build(create, Collation::DEFAULT, &ctx).expect("a table");
+        table.id = TableId(100 + tables.len() as i64);
+        tables.push(Arc::new(table));
+        return String::new();
+    }
+    let types = vec![FieldType::bigint(); params];
+    match plan(&statement, params, BindContext { statement: &ctx, param_types: &types }) {
+        Err(error) => format!("ERROR {}: {error}\n", error.code()),
+        Ok(plan) => {
+            let mut out = String::new();
+            for line in node_rows(&describe(&plan, &|_| None, &|_| None), false, true) {
+                let _ = writeln!(out, "{}", line.join(" | ").trim_end_matches([' ', '|']));
+            }
+            out
+        }
+    }
+}
+
+fn run(name: &str) {
+    let path = Path::new(&std::env::var("CARGO_MANIFEST_DIR").expect("run by cargo"))
+        .join("src/plan_tests/goldens")
+        .join(name);
+    let script = std::fs::read_to_string(&path).expect("the script");
+    let mut tables = Vec::new();
+    let mut out = String::new();
+    for block in script.split("\n\n").map(str::trim).filter(|block| !block.is_empty()) {
+        let sql: Vec<&str> = block.lines().take_while(|line| *line != "----").collect();
+        let sql = sql.join("\n");
+        let statement: Vec<&str> = sql.lines().filter(|line| !line.starts_with('#')).collect();
+        let answer =
+            if statement.is_empty() { String::new() } else { answer(&statement.join("\n"), &mut tables) };
+        let _ = match answer.is_empty() {
+            true => write!(out, "{sql}\n\n"),
+            false => write!(out, "{sql}\n----\n{answer}\n"),
+        };
+    }
+    if std::env::var_os("UPDATE_GOLDENFILES").is_some() {
+        std::fs::write(&path, out).expect("the script is writable");
+        return;
+    }
+    assert!(script == out, "{name} answers differently; UPDATE_GOLDENFILES=1 shows it as a diff:\n{out}");
+}
+
+#[test]
+fn access_paths() {
+    run("access_paths.txt");
+}
+
+#[test]
+fn rules() {
+    run("rules.txt");
+}
+
+#[test]
+fn names() {
+    run("names.txt");
+}
+
+#[test]
+fn changes() {
+    run("changes.txt");
+}
+
+#[test]
+fn tpch() {
+    run("tpch.txt");
+}

@@ -1,0 +1,320 @@
+//! What an account may touch: asked of plans by the tables and columns they use, of other statements by what they name. An account
+//! with the privileges on everything is through after one comparison.
+
+use std::sync::Arc;
+
+use super::Session;
+use rutile_catalog::model::InfoSchema;
+use rutile_catalog::privilege::{Access, Privileges};
+use rutile_error::{Error, Result};
+use rutile_parser::ast::BackupVerb;
+use rutile_parser::ast::{
+    Admin, AlterAction, AlterTable, CreateTable, FlushWhat, LoadConflict, LoadData, LoadTarget,
+    MaintenanceVerb, ObjectName, PartitionAction, ShowWhat, Statement, TableConstraint, ViewAction,
+};
+use rutile_planner::plan::{Plan, TableAction, TableUse};
+
+/// Whoever has these on everything may run every plan.
+const OF_PLANS: Privileges =
+    Privileges::SELECT.or(Privileges::INSERT).or(Privileges::UPDATE).or(Privileges::DELETE);
+
+/// Variables that not everybody may set for their own session.
+pub(super) const RESTRICTED_VARIABLES: &[&str] = &[
+    "binlog_format",
+    "binlog_row_image",
+    "bulk_insert_buffer_size",
+    "character_set_database",
+    "character_set_filesystem",
+    "gtid_next",
+    "innodb_strict_mode",
+    "internal_tmp_mem_storage_engine",
+    "low_priority_updates",
+    "max_error_count",
+    "pseudo_thread_id",
+    "sql_generate_invisible_primary_key",
+    "sql_log_bin",
+    "sql_log_off",
+    "sql_require_primary_key",
+];
+
+impl Session {
+    /// Refuses a plan that does something with a table that the account may not do.
+    pub(super) fn check_plan(&self, plan: &Plan) -> Result<()> {
+        let access = self.state.access();
+        if access.has_everywhere(OF_PLANS) {
+            return Ok(());
+        }
+        // Whoever made a view answers for what is behind it: the binder has looked. Temporary tables are their session's.
+        let is_own = |used: &&TableUse| used.definer.is_none() && !used.table.id.is_temporary();
+        let mut own = plan.uses.iter().filter(is_own);
+        own.try_for_each(|used| check_use(&access, used, &plan.uses))
+    }
+
+    /// Refuses a statement without a plan.
+    pub(super) fn check_statement(&self, statement: &Statement) -> Result<()> {
+        let access = self.state.access();
+        let schema = self.instance.catalog.snapshot();
+        let asked = Asked { access: &access, database: self.database(), schema: &schema };
+        if let Statement::LoadData(load) = statement
+            && !load.local
+            && !access.has_everywhere(Privileges::FILE)
+        {
+            return Err(self.denied_login());
+        }
+        asked.statement(statement)
+    }
+
+    /// Error 1045 for somebody who has long logged in.
+    pub(super) fn denied_login(&self) -> Error {
+        let account = self.state.account.read();
+        let schema = self.instance.catalog.snapshot();
+        let has_password = schema.accounts().get(&account).is_some_and(|own| !own.auth.is_empty());
+        Error::AccessDenied {
+            user: account.user.clone(),
+            host: account.host.clone(),
+            using_password: if has_password { "YES" } else { "NO" },
+        }
+    }
+}
+
+fn check_use(access: &Access, used: &TableUse, all: &[TableUse]) -> Result<()> {
+    let (wanted, table) = (used.action.privilege(), &used.table);
+    if access.on_table(&used.db, &table.name).has(wanted) {
+        return Ok(());
+    }
+    // Finding rows to change takes no right to read but of the columns that are looked at.
+    let changes = |other: &TableUse| other.action != TableAction::Select && Arc::ptr_eq(&other.table, table);
+    if used.action != TableAction::Select || !all.iter().any(changes) {
+        access.check_table(wanted, &used.db, &table.name)?;
+    }
+    let columns = used.columns.iter().map(|offset| table.columns[*offset].name.as_str());
+    access.check_columns(wanted, &used.db, &table.name, columns)
+}
+
+/// A statement being looked at.
+struct Asked<'a> {
+    access: &'a Access,
+    database: Option<&'a str>,
+    schema: &'a InfoSchema,
+}
+
+impl Asked<'_> {
+    fn database_of<'n>(&'n self, name: &'n ObjectName) -> Result<&'n str> {
+        name.schema.as_deref().or(self.database).ok_or(Error::NoDatabase)
+    }
+
+    fn table(&self, wanted: Privileges, name: &ObjectName) -> Result<()> {
+        self.access.check_table(wanted, self.database_of(name)?, &name.name)
+    }
+
+    fn tables(&self, wanted: Privileges, names: &[ObjectName]) -> Result<()> {
+        names.iter().try_for_each(|name| self.table(wanted, name))
+    }
+
+    fn database(&self, wanted: Privileges, name: Option<&str>) -> Result<()> {
+        self.access.check_database(wanted, name.or(self.database).ok_or(Error::NoDatabase)?)
+    }
+
+    /// A table is renamed: it goes here and comes there.
+    fn rename(&self, from: &ObjectName, to: &ObjectName) -> Result<()> {
+        self.table(Privileges::ALTER.or(Privileges::DROP), from)?;
+        self.table(Privileges::CREATE.or(Privileges::INSERT), to)
+    }
+
+    fn alter_partitions(&self, alter: &AlterTable) -> Result<()> {
+        use Privileges as P;
+        let wanted = match alter.partition_action() {
+            Some(PartitionAction::Exchange { table, .. }) => {
+                let both = P::ALTER.or(P::DROP).or(P::INSERT).or(P::CREATE);
+                self.table(both, table)?;
+                both
+            }
+            Some(PartitionAction::Drop(_)) => P::ALTER.or(P::DROP),
+            Some(PartitionAction::Truncate(_)) => P::DROP,
+            Some(PartitionAction::Maintain(MaintenanceVerb::Check, _)) => P::SELECT,
+            Some(PartitionAction::Maintain(..) | PartitionAction::Analyze(_)) => P::SELECT.or(P::INSERT),
+            _ => P::ALTER,
+        };
+        self.table(wanted, &alter.table)
+    }
+
+    fn statement(&self, statement: &Statement) -> Result<()> {
+        use Privileges as P;
+        match statement {
+            Statement::CreateDatabase(create) => self.database(P::CREATE, Some(&create.name)),
+            Statement::DropDatabase(drop) => self.database(P::DROP, Some(&drop.name)),
+            Statement::AlterDatabase(alter) => self.database(P::ALTER, alter.name.as_deref()),
+            Statement::CreateTable(create) => self.create_table(create),
+            Statement::AlterTable(alter) if alter.partition_action().is_some() => {
+                self.alter_partitions(alter)
+            }
+            Statement::AlterTable(alter) => {
+                let new_name = alter.actions.iter().find_map(|action| match action {
+                    AlterAction::RenameTable(name) => Some(name),
+                    _ => None,
+                });
+                match new_name {
+                    Some(to) => self.rename(&alter.table, to)?,
+                    None => self.table(P::ALTER, &alter.table)?,
+                }
+                let added = alter.actions.iter().filter_map(|action| match action {
+                    AlterAction::AddConstraint(constraint) => Some(constraint),
+                    _ => None,
+                });
+                self.references(added)
+            }
+            Statement::DropTable(drop) if drop.temporary => Ok(()),
+            Statement::DropTable(drop) | Statement::DropView(drop) => self.tables(P::DROP, &drop.names),
+            Statement::RenameTable(pairs) => pairs.iter().try_for_each(|(from, to)| self.rename(from, to)),
+            Statement::RecoverTable(recover) => self.table(P::CREATE.or(P::DROP), &recover.table),
+            Statement::TruncateTable(name) => self.table(P::DROP, name),
+            Statement::CreateIndex(create) => self.table(P::INDEX, &create.table),
+            Statement::DropIndex(drop) => self.table(P::INDEX, &drop.table),
+            Statement::CreateView(create) => match create.action {
+                ViewAction::Create => self.table(P::CREATE_VIEW, &create.name),
+                _ => self.table(P::CREATE_VIEW.or(P::DROP), &create.name),
+            },
+            Statement::LoadData(load) => self.load(load),
+            Statement::Analyze(analyze) => self.tables(P::SELECT.or(P::INSERT), &analyze.tables),
+            Statement::TableMaintenance { verb, tables } => match verb {
+                MaintenanceVerb::Check | MaintenanceVerb::Checksum => self.tables(P::SELECT, tables),
+                _ => self.tables(P::SELECT.or(P::INSERT), tables),
+            },
+            Statement::LockTables(tables) => {
+                let wanted = P::LOCK_TABLES.or(P::SELECT);
+                tables.iter().try_for_each(|(name, ..)| self.database(wanted, Some(self.database_of(name)?)))
+            }
+            Statement::Flush { what, .. } => what.iter().try_for_each(|what| {
+                self.access.check_server(match what {
+                    FlushWhat::Privileges => "RELOAD or FLUSH_PRIVILEGES",
+                    FlushWhat::Status => "RELOAD or FLUSH_STATUS",
+                    FlushWhat::Tables { .. } => "RELOAD or FLUSH_TABLES",
+                    FlushWhat::Other(_) => "RELOAD",
+                })
+            }),
+            Statement::Admin(Admin::Check { tables, .. }) => self.tables(P::SELECT, tables),
+            Statement::Admin(Admin::Import { .. }) => self.access.check_server("PROCESS"),
+            // It reads or makes whatever it names, and reaches the server's files and buckets.
+            Statement::Backup(backup) => match backup.verb {
+                BackupVerb::Restore { .. } => ["SUPER", "CREATE", "FILE"],
+                _ => ["SUPER or BACKUP_ADMIN", "SELECT", "FILE"],
+            }
+            .into_iter()
+            .try_for_each(|needed| self.access.check_server(needed)),
+            Statement::Admin(Admin::Jobs { .. }) => self.access.check_server("SUPER"),
+            Statement::Shutdown => self.access.check_server("SHUTDOWN"),
+            Statement::Describe { table, .. } => self.shown_table(table),
+            Statement::Bind(bind) if bind.global => {
+                self.access.check_server("SUPER or SYSTEM_VARIABLES_ADMIN")
+            }
+            Statement::Show(show) => self.show(&show.what),
+            _ => Ok(()),
+        }
+    }
+
+    fn create_table(&self, create: &CreateTable) -> Result<()> {
+        if create.temporary {
+            let database = self.database_of(&create.name)?;
+            self.database(Privileges::CREATE_TEMPORARY_TABLES, Some(database))?;
+        } else {
+            let rows = if create.select.is_some() { Privileges::INSERT } else { Privileges::NONE };
+            self.table(Privileges::CREATE.or(rows), &create.name)?;
+        }
+        if let Some(source) = &create.like {
+            self.table(Privileges::SELECT, source)?;
+        }
+        self.references(&create.constraints)
+    }
+
+    /// Whose keys a table refers to.
+    fn references<'c>(&self, constraints: impl IntoIterator<Item = &'c TableConstraint>) -> Result<()> {
+        for constraint in constraints {
+            let TableConstraint::ForeignKey { reference, .. } = constraint else { continue };
+            let (database, table) = (self.database_of(&reference.table)?, &reference.table.name);
+            if self.access.check_table(Privileges::REFERENCES, database, table).is_err() {
+                return Err(self.access.denied(Privileges::REFERENCES, &format!("{database}.{table}")));
+            }
+        }
+        Ok(())
+    }
+
+    fn load(&self, load: &LoadData) -> Result<()> {
+        let wanted = match load.on_conflict {
+            LoadConflict::Replace => Privileges::INSERT.or(Privileges::DELETE),
+            _ => Privileges::INSERT,
+        };
+        self.table(wanted, &load.table)?;
+        let database = self.database_of(&load.table)?;
+        let columns: Vec<&str> = match load.columns.is_empty() {
+            true => {
+                let table = self.schema.table(database, &load.table.name).into_iter();
+                table
+                    .flat_map(|table| table.public_columns().map(|(_, column)| column.name.as_str()))
+                    .collect()
+            }
+            false => {
+                let named = load.columns.iter().filter_map(|target| match target {
+                    LoadTarget::Column(name) => Some(name.as_str()),
+                    LoadTarget::UserVar(_) => None,
+                });
+                named.collect()
+            }
+        };
+        self.access.check_columns(Privileges::INSERT, database, &load.table.name, columns)
+    }
+
+    /// What a table is like may be seen by whoever may do something with it.
+    fn shown_table(&self, name: &ObjectName) -> Result<()> {
+        let database = self.database_of(name)?;
+        match self.schema.database(database).is_none() || self.access.sees_structure(database, &name.name) {
+            true => Ok(()),
+            false => Err(self.access.denied(Privileges::SELECT, &name.name)),
+        }
+    }
+
+    fn shown_database(&self, name: Option<&String>) -> Result<()> {
+        let name = name.map(String::as_str).or(self.database).ok_or(Error::NoDatabase)?;
+        match self.schema.database(name).is_none() || self.access.sees_database(name) {
+            true => Ok(()),
+            false => Err(self.access.denied_database(name)),
+        }
+    }
+
+    fn show(&self, what: &ShowWhat) -> Result<()> {
+        match what {
+            ShowWhat::Tasks { .. } => self.access.check_server("PROCESS or BACKUP_ADMIN"),
+            ShowWhat::DdlJobs { .. } => self.access.check_server("SUPER"),
+            ShowWhat::Columns { table, .. } | ShowWhat::Index { table, .. } => self.shown_table(table),
+            ShowWhat::CreateTable(table) | ShowWhat::CreateView(table) => {
+                let database = self.database_of(table)?;
+                if self.schema.table(database, &table.name).is_some_and(|table| table.view.is_some()) {
+                    self.table(Privileges::SELECT, table)?;
+                    return self.table(Privileges::SHOW_VIEW, table);
+                }
+                let some = Privileges::OF_TABLE;
+                match self.access.on_table(database, &table.name).has_any(some) {
+                    true => Ok(()),
+                    false => Err(self.access.denied_command("SHOW", &table.name)),
+                }
+            }
+            ShowWhat::Tables { schema, .. }
+            | ShowWhat::TableStatus { schema }
+            | ShowWhat::Triggers { schema } => self.shown_database(schema.as_ref()),
+            ShowWhat::Events { schema } => self.database(Privileges::EVENT, schema.as_deref()),
+            ShowWhat::CreateDatabase { name, .. } => match self.access.sees_database(name) {
+                true => Ok(()),
+                false => Err(Error::DbAccessDenied {
+                    user: self.access.account.user.clone(),
+                    host: self.access.client.clone(),
+                    db: name.clone(),
+                }),
+            },
+            ShowWhat::Engine { .. } => self.access.check_server("PROCESS"),
+            ShowWhat::BinaryLogs | ShowWhat::BinaryLogStatus | ShowWhat::ReplicaStatus => {
+                self.access.check_server("SUPER, REPLICATION CLIENT")
+            }
+            ShowWhat::Replicas | ShowWhat::BinlogEvents => self.access.check_server("REPLICATION SLAVE"),
+            _ => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,409 @@
+//! From a syntax tree to an answer: which statements the session runs itself, which go to the planner, which to schema
+//! change. Transactions begin and end here.
+
+use std::sync::Arc;
+
+use rutile_client::{Error as ClientError, TxnMode};
+use rutile_expr::context::Level;
+use tokio_util::sync::CancellationToken;
+
+use super::transaction::OpenTransaction;
+use super::transaction::tracking;
+use super::{OkInfo, QueryResult, Request, Session, StateChange};
+use crate::ddl::own_tables;
+use crate::instance::Counters;
+use crate::variables::TrackTransaction;
+use rutile_catalog::privilege::{AccountName, Privileges};
+use rutile_error::{Error, Result};
+use rutile_parser::ast;
+use rutile_parser::ast::{Begin, EndTransaction, Statement};
+use rutile_planner::context::{StatementContext, StatementTxn};
+
+impl Session {
+    /// Runs one statement up to its answer. What is rare runs in a box of its own: the future of a point read stays small,
+    /// and futures are moved more than once.
+    pub(super) async fn dispatch(
+        &mut self,
+        statement: Arc<Statement>,
+        request: Request,
+        cancel: CancellationToken,
+    ) -> Result<QueryResult> {
+        if self.must_change && !matches!(&*statement, Statement::SetPassword(_) | Statement::AlterUser(_)) {
+            let message =
+                "You must reset your password using ALTER USER statement before executing this statement.";
+            return Err(Error::Mysql { code: 1820, state: "HY000", message: message.to_owned() });
+        }
+        if !request.set_vars.is_empty() {
+            self.take_hinted(&request.set_vars);
+        }
+        // Dumps begin their transaction under FLUSH TABLES WITH READ LOCK, or without locks, and go on in it after UNLOCK TABLES.
+        let goes_on = matches!(*statement, Statement::UnlockTables) && !self.has_named_tables_locked();
+        if statement.commits_implicitly() && !goes_on {
+            Box::pin(self.commit_open()).await?;
+        }
+        if own_tables::concern(&statement, self.database.as_deref()) {
+            own_tables::provide(&statement, &self.statement_context(&request, false, cancel.clone()));
+        }
+        match &*statement {
+            Statement::Query(_)
+            | Statement::Insert(_)
+            | Statement::Update(_)
+            | Statement::Delete(_)
+            | Statement::LoadData(_)
+            | Statement::Explain(_)
+            | Statement::Do(_) => self.run(statement, request, cancel).await,
+            Statement::Execute { name, using } => {
+                let id = self.prepared.id_of(name, "EXECUTE")?;
+                let values = using.iter().map(|name| self.user_vars.get(name).map(|(datum, _)| datum));
+                let params: Vec<_> = values.map(Option::unwrap_or_default).collect();
+                let prepared = self.prepared.get(id, "EXECUTE")?;
+                if params.len() != prepared.params {
+                    return Err(Error::WrongArguments { to: "EXECUTE".to_owned() });
+                }
+                let inner = Arc::clone(&prepared.statement);
+                let set_vars = Arc::clone(&prepared.set_vars);
+                let text = prepared.text.clone();
+                let request = Request { text, params, prepared: Some(id), set_vars, ..request };
+                Box::pin(self.dispatch(inner, request, cancel)).await
+            }
+            Statement::Show(_) | Statement::Describe { .. } => {
+                self.check_statement(&statement)?;
+                let ctx = self.statement_context(&request, false, cancel);
+                let mut output = Box::pin(crate::show::execute(&statement, &ctx)).await;
+                if let Err(error) = &output
+                    && self.may_be_known_elsewhere(error).await
+                {
+                    let ctx = self.statement_context(&request, false, ctx.cancel.clone());
+                    output = Box::pin(crate::show::execute(&statement, &ctx)).await;
+                }
+                Ok(self.answer(output?, ctx))
+            }
+            Statement::CreateTable(create) if create.select.is_some() => {
+                Box::pin(self.create_table_select(create, request, cancel)).await
+            }
+            _ => {
+                let ctx = self.statement_context(&request, false, cancel);
+                let done = Box::pin(self.control(&statement, &ctx)).await;
+                match &done {
+                    Err(error) if self.may_be_known_elsewhere(error).await => {
+                        let ctx = self.statement_context(&request, false, ctx.cancel.clone());
+                        Box::pin(self.control(&statement, &ctx)).await
+                    }
+                    _ => done,
+                }
+            }
+        }
+    }
+
+    /// Statements that are no plan: transactions, settings, accounts, schema changes.
+    async fn control(&mut self, statement: &Statement, ctx: &Arc<StatementContext>) -> Result<QueryResult> {
+        self.check_statement(statement)?;
+        self.tracker.changed |=
+            matches!(statement, Statement::Set(_) | Statement::Prepare { .. } | Statement::Deallocate { .. });
+        match statement {
+            Statement::Begin(begin) => self.begin(begin, ctx).await?,
+            Statement::Commit(end) => self.end_transaction(*end, true).await?,
+            Statement::Rollback(end) => self.end_transaction(*end, false).await?,
+            Statement::Savepoint(name) => {
+                self.open_implicitly();
+                let client = self.client.clone();
+                if let Some(open) = &mut self.open {
+                    open.add_savepoint(&client, name).await?;
+                }
+            }
+            Statement::RollbackTo(name) => match &mut self.open {
+                Some(open) => open.rollback_to(name)?,
+                None => return Err(super::transaction::no_savepoint(name)),
+            },
+            Statement::ReleaseSavepoint(name) => match &mut self.open {
+                Some(open) => open.release_savepoint(name)?,
+                None => return Err(super::transaction::no_savepoint(name)),
+            },
+            Statement::Set(items) => self.set(items, ctx).await?,
+            Statement::SetTransaction(set) => self.set_transaction(set)?,
+            Statement::Use(name) => self.use_database(name).await?,
+            Statement::Prepare { name, source } => self.prepare_named(name, source)?,
+            Statement::Deallocate { name } => {
+                self.prepared.remove_named(name)?;
+                self.instance.counters.prepared.fetch_sub(1, std::sync::atomic::Ordering::Relaxed);
+            }
+            Statement::Kill(kill) => self.kill(kill, ctx)?,
+            Statement::Nothing => {}
+            Statement::UnlockTables => self.unlock_tables().await?,
+            Statement::Flush { .. } => self.flush(statement, ctx).await?,
+            Statement::LockTables(tables) => self.lock_tables(tables, ctx).await?,
+            Statement::SetPassword(_)
+            | Statement::CreateUser(_)
+            | Statement::AlterUser(_)
+            | Statement::DropUser { .. }
+            | Statement::RenameUser(_)
+            | Statement::Grant(_)
+            | Statement::Revoke(_)
+            | Statement::CreateRole { .. }
+            | Statement::DropRole { .. }
+            | Statement::GrantRoles { .. }
+            | Statement::RevokeRoles { .. }
+            | Statement::SetRole(_)
+            | Statement::SetDefaultRole { .. } => return self.change_accounts(statement).await,
+            Statement::Analyze(analyze) => return self.analyze(analyze, ctx).await,
+            Statement::Bind(bind) => self.bind(bind).await?,
+            Statement::Backup(backup) => return Box::pin(self.backup(backup, ctx)).await,
+            Statement::Admin(admin) => return self.administer(admin, ctx).await,
+            Statement::TableMaintenance { verb, tables } => {
+                return self.maintain(*verb, tables, ctx).await;
+            }
+            Statement::AlterTable(alter) if alter.maintains_partitions().is_some() => {
+                return self.maintain_partitions(alter, ctx).await;
+            }
+            Statement::CreateDatabase(_)
+            | Statement::AlterDatabase(_)
+            | Statement::DropDatabase(_)
+            | Statement::CreateTable(_)
+            | Statement::AlterTable(_)
+            | Statement::DropTable(_)
+            | Statement::RenameTable(_)
+            | Statement::TruncateTable(_)
+            | Statement::RecoverTable(_)
+            | Statement::CreateIndex(_)
+            | Statement::DropIndex(_)
+            | Statement::CreateView(_)
+            | Statement::DropView(_) => return Box::pin(self.schema_change(statement, ctx)).await,
+            other => return Err(Error::not_supported(name_of(other))),
+        }
+        Ok(QueryResult::Ok(self.ok()))
+    }
+
+    /// Whether the session may change the schema now.
+    pub(super) fn check_schema_change(&self) -> Result<()> {
+        let open = self.open.as_ref().map(OpenTransaction::is_read_only);
+        match open.unwrap_or(self.settings().read_only) {
+            true => Err(Error::ReadOnlyTransaction),
+            false => Ok(()),
+        }
+    }
+
+    /// Notes that a temporary table was created or dropped.
+    pub(super) fn note_temporary_change(&mut self, statement: &Statement) {
+        let created = matches!(statement, Statement::CreateTable(create) if create.temporary);
+        let dropped = matches!(statement, Statement::DropTable(drop) if drop.temporary);
+        self.tracker.changed |= created || dropped;
+        if let Some(open) = &mut self.open {
+            open.changed_temporary.0 |= created;
+            open.changed_temporary.1 |= dropped;
+        }
+    }
+
+    async fn schema_change(
+        &mut self,
+        statement: &Statement,
+        ctx: &Arc<StatementContext>,
+    ) -> Result<QueryResult> {
+        self.check_schema_change()?;
+        self.check_locks_for_change(statement, ctx)?;
+        if let Statement::CreateView(create) = statement {
+            self.check_view(create, ctx)?;
+        }
+        crate::ddl::execute(statement, ctx, &self.instance.catalog).await?;
+        self.note_temporary_change(statement);
+        self.rename_locked_tables(statement);
+        if let Statement::DropTable(drop) = statement {
+            self.forget_locked_tables(&drop.names).await?;
+        }
+        self.refresh_views(statement, ctx).await?;
+        if let Statement::DropDatabase(drop) = statement
+            && self.database.as_ref().is_some_and(|current| current.eq_ignore_ascii_case(&drop.name))
+        {
+            self.database = None;
+            self.connection.set_database(None);
+            self.describe_connection();
+            self.state_changes.push(StateChange::Schema(String::new()));
+        }
+        let affected_rows = ctx.effects.affected_rows();
+        Ok(QueryResult::Ok(OkInfo { affected_rows, info: ctx.effects.info(), ..self.ok() }))
+    }
+
+    /// Who makes a view answers for what it reads: he must be allowed to read it himself, and to speak for whom he names.
+    fn check_view(&self, create: &ast::CreateView, ctx: &StatementContext) -> Result<()> {
+        let access = self.state.access();
+        let own = |definer: &ast::Account| {
+            definer.current || AccountName::new(&definer.user, &definer.host) == access.account
+        };
+        if !create.options.definer.as_ref().is_none_or(own) {
+            access.check_server("SUPER or SET_ANY_DEFINER")?;
+        }
+        if access.has_everywhere(Privileges::SELECT) {
+            return Ok(());
+        }
+        let query = Statement::Query(Box::new(create.query.clone()));
+        self.check_plan(&super::planning::plan(&query, 0, ctx)?)
+    }
+
+    /// Tells views of the columns they have after a change of what is behind them; views of views come after those.
+    async fn refresh_views(&self, statement: &Statement, ctx: &StatementContext) -> Result<()> {
+        let concerned = matches!(
+            statement,
+            Statement::AlterTable(_)
+                | Statement::CreateTable(_)
+                | Statement::CreateView(_)
+                | Statement::RenameTable(_)
+        );
+        if !concerned {
+            return Ok(());
+        }
+        let catalog = &self.instance.catalog;
+        loop {
+            let version = catalog.snapshot().version();
+            if !catalog.snapshot().all_tables().any(|(_, table)| table.view.is_some() && table.id.0 > 0) {
+                return Ok(());
+            }
+            let request = Request::default();
+            let now = self.context(self.lone_txn(), &request, false, ctx.cancel.clone());
+            crate::ddl::refresh_views(&now, catalog).await?;
+            if catalog.snapshot().version() == version {
+                return Ok(());
+            }
+        }
+    }
+
+    // Transactions.
+
+    async fn begin(&mut self, begin: &Begin, ctx: &StatementContext) -> Result<()> {
+        self.unlock_named_tables().await?;
+        if let Some(expr) = &begin.as_of {
+            self.next_transaction = (None, None);
+            let ts = self.past_timestamp(expr, ctx).await?;
+            let schema = self.instance.catalog.past(ts).await?;
+            self.open = Some(OpenTransaction::as_of(ts, schema));
+            return Ok(());
+        }
+        let settings = self.settings();
+        let (isolation, read_only) = std::mem::take(&mut self.next_transaction);
+        let asked = isolation;
+        let isolation = isolation.unwrap_or(settings.isolation);
+        let read_only = begin.read_only.or(read_only).unwrap_or(settings.read_only);
+        let open = OpenTransaction::new(settings.optimistic, isolation, read_only, true);
+        let mut open = open.read_from(settings.read_from);
+        if begin.consistent_snapshot {
+            open.pin(&self.instance.catalog, self.connection.id);
+            open.take_snapshot(&self.client).await?;
+            open.doings.read = true;
+        }
+        if settings.track_transaction == TrackTransaction::Characteristics {
+            let text = tracking::characteristics(begin, asked, &open);
+            open.describe(text);
+        }
+        self.open = Some(open);
+        Ok(())
+    }
+
+    /// With autocommit off, the first statement opens a transaction.
+    pub(super) fn open_implicitly(&mut self) {
+        let settings = self.settings();
+        if self.open.is_none() && !settings.autocommit {
+            let (isolation, read_only) = std::mem::take(&mut self.next_transaction);
+            let isolation = isolation.unwrap_or(settings.isolation);
+            let read_only = read_only.unwrap_or(settings.read_only);
+            let open = OpenTransaction::new(settings.optimistic, isolation, read_only, false);
+            self.open = Some(open.read_from(settings.read_from));
+        }
+    }
+
+    async fn end_transaction(&mut self, end: EndTransaction, commit: bool) -> Result<()> {
+        let (chain_default, release_default) = self.settings().completion;
+        let next = self.open.as_ref().map(OpenTransaction::chained);
+        let counters = &self.instance.counters;
+        Counters::count(if commit { &counters.com_commit } else { &counters.com_rollback });
+        match commit {
+            true => self.commit_open().await?,
+            false => {
+                self.warn_of_temporary_tables();
+                self.rollback_open().await?;
+            }
+        }
+        if end.chain.unwrap_or(chain_default) {
+            self.open = next;
+        }
+        if end.release.unwrap_or(release_default) {
+            self.released = true;
+        }
+        Ok(())
+    }
+
+    /// ROLLBACK brings back the rows of temporary tables, not the tables.
+    fn warn_of_temporary_tables(&self) {
+        let Some(open) = &self.open else { return };
+        let (created, dropped) = open.changed_temporary;
+        for (changed, code, what) in [(created, 1751, "creation"), (dropped, 1752, "dropping")] {
+            if changed {
+                let message = format!("The {what} of some temporary tables could not be rolled back.");
+                self.warnings.push(Level::Warning, code, message);
+            }
+        }
+    }
+
+    /// Commits what is open.
+    pub(super) async fn commit_open(&mut self) -> Result<()> {
+        match self.open.take() {
+            Some(open) => match self.commit(&open).await {
+                Ok(()) => {
+                    self.instance.statistics.note(open.changes());
+                    Ok(())
+                }
+                Err(error) => {
+                    self.released |= error == Error::ResultUndetermined;
+                    Err(error)
+                }
+            },
+            None => Ok(()),
+        }
+    }
+
+    async fn commit(&self, open: &OpenTransaction) -> Result<()> {
+        let gate = open.gate(&self.instance.catalog);
+        if let Some(gate) = &gate
+            && let Err(error) = gate.wait().await
+        {
+            open.undo().await?;
+            return Err(error);
+        }
+        let error = match open.commit_all(gate).await {
+            Ok(()) => return Ok(()),
+            // It stood still for so long that others took its locks away: for its client that is no other case than a deadlock.
+            Err(ClientError::WriteConflict { .. } | ClientError::Aborted { .. }) if open.is_pessimistic() => {
+                return Err(Error::Deadlock);
+            }
+            Err(error) => error,
+        };
+        let (schema, client) = (self.instance.catalog.snapshot(), &self.client);
+        let eval = rutile_expr::EvalContext::default();
+        Err(super::transaction::commit_error(error, &schema, client, &eval, open.begun_transaction()).await)
+    }
+
+    /// A context of a statement that is tried once.
+    pub(super) fn statement_context(
+        &self,
+        request: &Request,
+        strict: bool,
+        cancel: CancellationToken,
+    ) -> Arc<StatementContext> {
+        Arc::new(self.context(self.lone_txn(), request, strict, cancel))
+    }
+
+    /// What a statement that is tried once runs in.
+    fn lone_txn(&self) -> StatementTxn {
+        match &self.open {
+            Some(open) => open.statement(&self.client, false),
+            None => StatementTxn::autocommit(self.client.clone(), TxnMode::Optimistic, false),
+        }
+    }
+}
+
+/// A statement's name, for "not supported".
+fn name_of(statement: &Statement) -> &'static str {
+    match statement {
+        Statement::LockInstance { .. } => "LOCK INSTANCE",
+        Statement::Help(_) => "HELP",
+        Statement::Shutdown => "SHUTDOWN",
+        _ => "this statement",
+    }
+}

@@ -1,0 +1,282 @@
+//! The end of a statement as the server's monitors see it: sums by digest, the slow-query log; and the log's settings.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Instant;
+
+use bytes::Bytes;
+use rutile_expr::context::Level;
+use serde_json::json;
+
+use super::{Request, Session};
+use crate::instance::{Instance, now_micros};
+use crate::plan_cache::TextPlan;
+use crate::variables::{Value, Values, lookup, value_in};
+use rutile_error::{Error, Result};
+use rutile_monitor::statements::Summary;
+use rutile_monitor::{Execution, audit, secrets, slow_log};
+use rutile_parser::Digest;
+use rutile_parser::ast::Statement;
+use rutile_planner::plan::Plan;
+use rutile_planner::plan::explain::describe;
+use rutile_planner::plan::explain_format::nodes;
+
+/// What is remembered of a running statement for its end.
+pub(super) struct Running {
+    text: Bytes,
+    /// Where it is added up, if that is known without looking at the text.
+    summary: Option<Arc<Summary>>,
+    /// What `log_slow_admin_statements` is about.
+    administers: bool,
+    /// What the audit log is told.
+    audited: Option<Bytes>,
+    /// Its plan can be described on this stack.
+    is_shallow: bool,
+}
+
+/// Of a statement on the short path.
+pub(super) struct Recorded<'a> {
+    pub summary: &'a Summary,
+    pub begun: Instant,
+    pub text: &'a [u8],
+}
+
+impl Session {
+    /// A statement begins.
+    pub(super) fn running(&self, statement: &Statement, request: &Request) -> Running {
+        let summary = match (request.planned.as_deref(), request.prepared) {
+            (Some(TextPlan::Ready(ready)), _) => Some(Arc::clone(&ready.summary)),
+            (_, Some(id)) => self.prepared.peek(id).map(|prepared| Arc::clone(&prepared.summary)),
+            _ => None,
+        };
+        let administers = matches!(
+            statement,
+            Statement::AlterTable(_)
+                | Statement::Analyze(_)
+                | Statement::TableMaintenance { .. }
+                | Statement::CreateIndex(_)
+                | Statement::DropIndex(_)
+        );
+        Running {
+            text: request.text.clone(),
+            summary,
+            administers,
+            audited: self.audited(statement, &request.text),
+            is_shallow: request.depth.max(self.depth_of_execution(statement)) <= rutile_parser::stack::DEEP,
+        }
+    }
+
+    fn audited(&self, statement: &Statement, text: &Bytes) -> Option<Bytes> {
+        use Statement as S;
+        match statement {
+            S::CreateUser(_)
+            | S::AlterUser(_)
+            | S::DropUser { .. }
+            | S::RenameUser(_)
+            | S::CreateRole { .. }
+            | S::DropRole { .. }
+            | S::Grant(_)
+            | S::Revoke(_)
+            | S::GrantRoles { .. }
+            | S::RevokeRoles { .. }
+            | S::SetDefaultRole { .. }
+            | S::SetPassword { .. }
+            | S::Flush { .. }
+            | S::Backup(_) => Some(text.clone()),
+            S::Execute { name, .. } => {
+                let prepared = self.prepared.peek(self.prepared.id_of(name, "EXECUTE").ok()?)?;
+                self.audited(&prepared.statement, &prepared.text)
+            }
+            _ => None,
+        }
+    }
+
+    /// The digest of a text, which is mostly the running statement's.
+    pub(super) fn digest_of(&mut self, text: &[u8]) -> [u8; 32] {
+        let options = self.settings().parse;
+        if let Some(running) = self.running.as_mut().filter(|running| running.text == text) {
+            let statements = &self.instance.statements;
+            let summary = running
+                .summary
+                .get_or_insert_with(|| statements.summary(text, options, self.database.as_deref()));
+            if let Some((hash, _)) = &summary.digest {
+                return *hash;
+            }
+        }
+        Digest::of(text, options).hash()
+    }
+
+    /// `execution`: what only its answer tells.
+    pub(super) fn end_statement(&mut self, execution: Execution) {
+        self.limit = None;
+        let now = Instant::now();
+        let (elapsed, plan) = self.connection.end(now);
+        if let Some(running) = self.running.take() {
+            let execution = Execution {
+                elapsed,
+                rows_examined: self.connection.stage.take_examined(),
+                warnings: self.warnings.count(),
+                scans: plan.as_ref().is_some_and(|plan| plan.reads_whole_table()),
+                ..execution
+            };
+            self.record(running, plan.as_deref(), &execution, now);
+            if let Some(trial) = self.trial.take() {
+                self.try_beside(trial, &execution);
+            }
+        }
+        self.forget_hinted();
+    }
+
+    /// Adds a statement up, and logs it if it was slow.
+    fn record(&self, running: Running, plan: Option<&Plan>, execution: &Execution, now: Instant) {
+        let summary = running.summary.unwrap_or_else(|| {
+            self.instance.statements.summary(&running.text, self.settings().parse, self.database.as_deref())
+        });
+        if summary.add(execution, now, &running.text)
+            && running.is_shallow
+            && let Some(plan) = plan
+        {
+            summary.add_plan(outline(plan), execution.elapsed);
+        }
+        if let Some(text) = &running.audited {
+            let text = secrets::masked(text);
+            self.instance.audit.add(audit::Event {
+                event: "statement",
+                user: &self.user,
+                host: &self.state.host,
+                error: execution.error,
+                statement: Some(&String::from_utf8_lossy(&text)),
+            });
+        }
+        self.log_if_slow(execution, &running.text, running.administers);
+    }
+
+    /// The same of a statement on the short path.
+    pub(super) fn record_point_read(&self, read: &Recorded<'_>, now: Instant, rows: u64) {
+        let Recorded { summary, begun, text } = *read;
+        let elapsed = now.saturating_duration_since(begun);
+        let execution = Execution { elapsed, rows_sent: rows, rows_examined: rows, ..Execution::default() };
+        summary.add(&execution, now, text);
+        self.log_if_slow(&execution, text, false);
+    }
+
+    fn log_if_slow(&self, execution: &Execution, text: &[u8], administers: bool) {
+        let (log, settings) = (&self.instance.slow_log, self.settings());
+        let slow = execution.elapsed.as_micros() as u64 > settings.long_query_micros;
+        let scans = execution.scans && log.wants_scans();
+        if !(slow || scans) || administers && !log.wants_admin_statements() {
+            return;
+        }
+        if slow {
+            log.queries.fetch_add(1, Ordering::Relaxed);
+        }
+        if !log.is_on() || execution.rows_examined < settings.min_examined_rows {
+            return;
+        }
+        let ended = now_micros();
+        let text = secrets::masked(text);
+        let text = text.trim_ascii_end().strip_suffix(b";").unwrap_or(&text).trim_ascii();
+        let account = &self.state.account.read().user;
+        let host = &self.connection.host;
+        let host = host.rsplit_once(':').map_or(host.as_str(), |(host, _)| host);
+        let (host, address) = if host.parse::<IpAddr>().is_ok() { ("", host) } else { (host, "") };
+        let entry = slow_log::Entry {
+            began: ended - execution.elapsed.as_micros() as i64,
+            ended,
+            user_host: format!("{account}[{}] @ {host} [{address}]", self.user),
+            connection: self.connection.id,
+            execution: *execution,
+            database: self.database.clone(),
+            last_insert_id: 0,
+            text: String::from_utf8_lossy(text).into_owned(),
+        };
+        log.add(entry, slow);
+    }
+}
+
+/// Operators, tables and indexes: what stays the same when values change.
+fn outline(plan: &Plan) -> String {
+    let mut text = String::new();
+    let mut lines: Vec<_> =
+        describe(plan, &|_| None, &|_| None).into_iter().rev().map(|line| (0, line)).collect();
+    while let Some((depth, line)) = lines.pop() {
+        let place = if line.task == "root" { "" } else { " (in the stores)" };
+        text.extend([&"  ".repeat(depth), format!("{} {}", line.name, line.object).trim_end(), place, "\n"]);
+        lines.extend(line.inputs.into_iter().rev().map(|input| (depth + 1, input)));
+    }
+    text
+}
+
+/// The variables that the slow-query log looks at.
+const LOG_VARIABLES: &[&str] = &[
+    "log_output",
+    "log_queries_not_using_indexes",
+    "log_slow_admin_statements",
+    "log_slow_extra",
+    "log_throttle_queries_not_using_indexes",
+    "log_timestamps",
+    "slow_query_log",
+    "slow_query_log_file",
+];
+
+impl Session {
+    /// `SET GLOBAL`: what cannot be done is refused and leaves the variable as it was.
+    pub(super) fn set_global(&self, name: &'static str, value: Value) -> Result<()> {
+        if !LOG_VARIABLES.contains(&name) {
+            self.instance.set_global(name, value);
+            return Ok(());
+        }
+        let before = value_in(&self.instance.globals(), lookup(name)?);
+        self.instance.set_global(name, value.clone());
+        let Err(error) = self.instance.configure_slow_log() else { return Ok(()) };
+        let path = match name {
+            "slow_query_log_file" => value.as_str().to_owned(),
+            _ => value_in(&self.instance.globals(), lookup("slow_query_log_file")?).as_str().to_owned(),
+        };
+        self.instance.set_global(name, before);
+        // It was right before, and if not, the log has said so.
+        let _ = self.instance.configure_slow_log();
+        let message = format!(
+            "Can't write to the slow-query log '{path}' ({error}). Name a file that this server may write: SET GLOBAL slow_query_log_file = '...'"
+        );
+        if name != "slow_query_log_file" {
+            return Err(Error::Mysql { code: 1004, state: "HY000", message });
+        }
+        self.warnings.push(Level::Warning, 1004, message);
+        Err(Error::WrongValueForVariable { name: name.to_owned(), value: path })
+    }
+
+    /// `FLUSH SLOW LOGS`
+    pub(super) async fn reopen_slow_log(&self) -> Result<()> {
+        let reopened = self.instance.slow_log.reopen().await;
+        reopened.map_err(|error| {
+            let message = format!(
+                "Can't reopen the slow-query log ({error}); statements go on without it. See SHOW VARIABLES LIKE 'slow_query_log_file'"
+            );
+            Error::Mysql { code: 1004, state: "HY000", message }
+        })
+    }
+}
+
+/// The table that is read for it: reading it leaves no trace.
+const TABLE: &str = "OPTIMIZER_TRACE";
+
+impl Session {
+    pub(super) fn trace_plan(&self, request: &Request, plan: &Plan) {
+        if plan.tables().any(|table| table.name == TABLE) {
+            return;
+        }
+        let prepared = request.prepared.and_then(|id| self.prepared.peek(id));
+        let text = prepared.map_or(&request.text, |prepared| &prepared.text);
+        let nodes: serde_json::Value =
+            serde_json::from_str(&nodes(&describe(plan, &|_| None, &|_| None), false)).unwrap_or_default();
+        let steps = json!([{ "join_optimization": { "plan": nodes } }]);
+        let trace = match self.settings().traces_in_one_line {
+            true => json!({ "steps": steps }).to_string(),
+            false => format!("{:#}", json!({ "steps": steps })),
+        };
+        let text = String::from_utf8_lossy(text).trim_end_matches([';', ' ', '\n']).to_owned();
+        *self.state.optimizer_trace.lock() = Some((text, trace));
+    }
+}

@@ -1,0 +1,183 @@
+//! Plans that do not get worse. When a table was analyzed anew, a SELECT may get another plan, and nobody knows whether it is a better one.
+//! So the statement runs as it did under the statistics by which its plan has proven itself, and then the new plan runs beside, for nobody,
+//! and no longer than the old one took. Only if it is done by then does it take the old one's place.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::time::Duration;
+
+use futures::StreamExt;
+use parking_lot::Mutex;
+use quick_cache::sync::Cache;
+use rutile_client::TxnMode;
+use tokio_util::sync::CancellationToken;
+
+use crate::instance::Counters;
+use crate::plan_cache::baseline::Proof;
+use crate::plan_cache::baseline::Verdict;
+use crate::plan_cache::baseline::Watched;
+use crate::session::execution::plan_apart;
+use crate::session::{Request, Session};
+use rutile_catalog::model::{TableInfo, TableKind};
+use rutile_catalog::statistics::Basis;
+use rutile_error::Result;
+use rutile_monitor::Execution;
+use rutile_parser::ast::Statement;
+use rutile_planner::context::{Output, Rows, StatementContext, StatementTxn};
+use rutile_planner::plan::explain::{Line, describe};
+use rutile_planner::plan::{Plan, PlanBody};
+
+/// So often the new statistics must lead to the same plans before the old ones are forgotten.
+const AGREEMENTS: u32 = 10;
+/// What is done sooner need not be compared.
+const TRIAL_MIN: Duration = Duration::from_millis(2);
+
+/// A plan that is to show that it is faster.
+pub(crate) struct Trial {
+    plan: Arc<Plan>,
+    proof: Watched,
+    request: Request,
+}
+
+impl Session {
+    /// A new plan for a statement, by the statistics that have proven to serve it.
+    pub(crate) fn proven_plan(
+        &mut self,
+        statement: &Statement,
+        (request, text): (&Request, &[u8]),
+        params: usize,
+        ctx: &StatementContext,
+    ) -> Result<Plan> {
+        let explained = match statement {
+            Statement::Explain(explain) => Some(explain.at),
+            Statement::Query(_) if self.settings().keeps_plans => None,
+            _ => return plan_apart(statement, text, params, ctx),
+        };
+        let own_text = text.get(explained.unwrap_or(0)..).unwrap_or_default();
+        if !self.settings().keeps_plans || has_effects(own_text) {
+            return plan_apart(statement, text, params, ctx);
+        }
+        let by = |basis: &Basis| {
+            *ctx.earlier_statistics.lock() = Some(ctx.statistics.of_basis(basis));
+            let plan = plan_apart(statement, text, params, ctx);
+            *ctx.earlier_statistics.lock() = None;
+            plan
+        };
+        let generation = ctx.statistics.generation();
+        let key = (self.database.clone(), self.digest_of(own_text));
+        let proofs = &self.instance.proofs.by_digest;
+        let known = proofs.get(&key);
+        let kept = known.as_ref().and_then(|proof| proof.lock().kept(generation));
+        if let Some(basis) = kept {
+            return by(&basis);
+        }
+        let newest = plan_apart(statement, text, params, ctx)?;
+        // EXPLAIN tells of the plan that would run, and proves nothing.
+        if explained.is_some() || !has_choice(&newest) {
+            return Ok(newest);
+        }
+        let Some(proof) = known else {
+            let proof =
+                Proof { basis: ctx.statistics.basis(newest.tables()), generation, verdict: Verdict::Newest };
+            proofs.insert(key, Arc::new(Mutex::new(proof)));
+            return Ok(newest);
+        };
+        let judged = proof.lock().judge(&newest, ctx);
+        let Some(basis) = judged else { return Ok(newest) };
+        let earlier = by(&basis)?;
+        let differs = shape(&earlier) != shape(&newest);
+        let mut known = proof.lock();
+        match known.verdict {
+            Verdict::Open(_) if differs => {
+                known.verdict = Verdict::Trying;
+                let request = Request { params: request.params.clone(), ..Request::default() };
+                self.trial = Some(Trial { plan: Arc::new(newest), proof: Arc::clone(&proof), request });
+            }
+            Verdict::Open(count) if count >= AGREEMENTS => {
+                (known.verdict, known.basis) = (Verdict::Newest, ctx.statistics.basis(newest.tables()));
+            }
+            Verdict::Open(count) => known.verdict = Verdict::Open(count + 1),
+            Verdict::Newest | Verdict::Kept | Verdict::Trying => {}
+        }
+        // The next execution asks again.
+        Ok(Plan { cacheable: false, ..earlier })
+    }
+
+    /// A statement ran by its old plan: now the new one does, no longer than that took.
+    pub(crate) fn try_beside(&mut self, trial: Trial, execution: &Execution) {
+        let Trial { plan, proof, request } = trial;
+        if execution.error != 0 {
+            proof.lock().verdict = Verdict::Open(0);
+            return;
+        }
+        let txn = StatementTxn::autocommit(self.client.clone(), TxnMode::Optimistic, true);
+        let mut ctx = self.context(txn, &request, false, CancellationToken::new());
+        if let Some(eval) = Arc::get_mut(&mut ctx.eval) {
+            // Nothing of it is seen by the session.
+            (eval.warnings, eval.killed, eval.stage) = (Arc::default(), Arc::default(), Arc::default());
+        }
+        let used = self.instance.catalog.begin_transaction(self.connection.id);
+        used.touch(plan.tables());
+        ctx.uses(used);
+        let ctx = Arc::new(ctx);
+        let basis = ctx.statistics.basis(plan.tables());
+        let instance = Arc::clone(&self.instance);
+        let limit = execution.elapsed.max(TRIAL_MIN);
+        tokio::spawn(async move {
+            let ran = tokio::time::timeout(limit, run(&plan, &ctx)).await;
+            ctx.cancel.cancel();
+            let mut proof = proof.lock();
+            if proof.verdict != Verdict::Trying {
+                // There are newer statistics by now.
+                return;
+            }
+            if matches!(ran, Ok(Ok(()))) {
+                (proof.verdict, proof.basis) = (Verdict::Newest, basis);
+                Counters::count(&instance.proofs.replaced);
+            } else {
+                proof.verdict = Verdict::Kept;
+                Counters::count(&instance.proofs.kept);
+            }
+        });
+    }
+}
+
+/// Runs a query to its last row.
+async fn run(plan: &Plan, ctx: &Arc<StatementContext>) -> Result<()> {
+    let Output::Rows { rows, .. } = rutile_executor::execute(plan, ctx).await? else { return Ok(()) };
+    if let Rows::Stream(mut rows) = rows {
+        while let Some(batch) = rows.next().await {
+            batch?;
+        }
+    }
+    Ok(())
+}
+
+/// Whether statistics have a say in a plan: a query that only reads, with indexes or joins to choose.
+fn has_choice(plan: &Plan) -> bool {
+    let is_stored = |table: &Arc<TableInfo>| table.kind == TableKind::Base && !table.id.is_temporary();
+    matches!(plan.body, PlanBody::Query(_))
+        && !plan.locks
+        && !plan.bound
+        && plan.tables().all(is_stored)
+        && (plan.tables().nth(1).is_some() || plan.tables().any(|table| !table.indexes.is_empty()))
+}
+
+/// Whether running a query once more might be noticed: locks, pauses, variables.
+fn has_effects(text: &[u8]) -> bool {
+    let calls: [&[u8]; 5] = [b"sleep", b"benchmark", b"_lock", b"last_insert_id", b"@"];
+    let is_in = |word: &&[u8]| text.windows(word.len()).any(|found| found.eq_ignore_ascii_case(word));
+    calls.iter().any(is_in)
+}
+
+/// What a plan does, without what is estimated.
+fn shape(plan: &Plan) -> String {
+    fn write(line: &Line, text: &mut String) {
+        text.extend([line.name, " ", &line.object, " ", &line.info, "("]);
+        line.inputs.iter().for_each(|input| write(input, text));
+        text.push(')');
+    }
+    let mut text = String::new();
+    describe(plan, &|_| None, &|_| None).iter().for_each(|line| write(line, &mut text));
+    text
+}

@@ -1,0 +1,228 @@
+//! Plans of texts: a statement that comes as text again and again, with other literals each time, is parsed and planned once.
+//!
+//! The text's values become parameters ([`rutile_parser::text::normalize`]), and what is left of it is a key of the server's cache. When a
+//! key comes for the second time, the statement is planned with parameters; such a plan is kept only if no value could lead to a
+//! better one: points and ranges of the rows' own keys. Everything else is planned for its values, each time.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use quick_cache::sync::Cache;
+use rutile_client::TxnMode;
+use rutile_expr::Expr;
+use rutile_expr::types::{Datum, MysqlType};
+use tokio_util::sync::CancellationToken;
+
+use crate::plan_cache::CachedPlan;
+use crate::plan_cache::ReadyPlan;
+use crate::plan_cache::TextPlan;
+use crate::session::{Request, Session};
+use rutile_monitor::statements::Summary;
+use rutile_parser::ast::Statement;
+use rutile_parser::parse_one;
+use rutile_parser::stack::DEEP;
+use rutile_parser::text::normalize;
+use rutile_parser::text::normalize::Parameters;
+use rutile_planner::context::StatementTxn;
+use rutile_planner::plan::{InsertSource, PhysicalNode, PhysicalPlan, Plan, PlanBody};
+
+/// A text that need not be parsed.
+pub struct TextHit {
+    plan: Arc<TextPlan>,
+    pub params: Vec<Datum>,
+}
+
+impl TextHit {
+    fn ready(&self) -> Option<&ReadyPlan> {
+        match &*self.plan {
+            TextPlan::Ready(ready) => Some(ready),
+            TextPlan::Seen | TextPlan::Refused { .. } => None,
+        }
+    }
+
+    /// Its statement.
+    pub fn statement(&self) -> Option<Arc<Statement>> {
+        self.ready().map(|ready| Arc::clone(&ready.statement))
+    }
+
+    /// Its plan.
+    pub fn cached(&self) -> Option<&CachedPlan> {
+        self.ready().map(|ready| &ready.cached)
+    }
+
+    /// Where its executions are added up.
+    pub fn summary(&self) -> Option<&Arc<Summary>> {
+        self.ready().map(|ready| &ready.summary)
+    }
+
+    /// The same for the statement's execution.
+    pub fn into_request(self, text: Bytes) -> Request {
+        Request { text, params: self.params, planned: Some(self.plan), ..Request::default() }
+    }
+}
+
+impl Session {
+    /// What is known of a text, if that is enough to run it.
+    pub fn text_plan(&mut self, text: &[u8]) -> Option<TextHit> {
+        let settings = self.settings();
+        let readable = settings.client_charset.is_utf8();
+        if !settings.text_plan_cache || !readable {
+            return None;
+        }
+        let found = normalize::parameters(text, settings.parse)?;
+        // Others could have tables of the names that only this session knows, and have not its bindings.
+        if !self.temporary.is_empty() || !self.state.bindings.read().all.is_empty() {
+            return None;
+        }
+        let key = self.text_key(&found);
+        let texts = Arc::clone(&self.instance.texts);
+        let schema_version = self.schema().version();
+        let statistics = self.instance.statistics.generation();
+        let plan = match texts.cache.get(key.as_slice()) {
+            None => {
+                texts.cache.insert(key, Arc::new(TextPlan::Seen));
+                return None;
+            }
+            Some(plan) => plan,
+        };
+        let holds = match &*plan {
+            TextPlan::Seen => false,
+            TextPlan::Refused { schema_version: schema, statistics: known } => {
+                if *schema == schema_version && *known == statistics {
+                    return None;
+                }
+                false
+            }
+            TextPlan::Ready(ready) => {
+                let (database, open) = (self.database.as_deref(), self.open.is_some());
+                ready.cached.key.holds_under((schema_version, statistics), database, &settings.plan, open)
+            }
+        };
+        if holds {
+            return Some(TextHit { plan, params: found.values });
+        }
+        let made = match self.plan_text(&found) {
+            Some(ready) => TextPlan::Ready(ready),
+            None => TextPlan::Refused { schema_version, statistics },
+        };
+        let is_ready = matches!(made, TextPlan::Ready(_));
+        let plan = Arc::new(made);
+        texts.cache.insert(key, Arc::clone(&plan));
+        is_ready.then_some(TextHit { plan, params: found.values })
+    }
+
+    /// The text and what else tells plans of it apart.
+    fn text_key(&self, found: &Parameters) -> Vec<u8> {
+        let settings = self.settings();
+        let mut key = found.text.clone();
+        key.push(0);
+        for value in &found.values {
+            match value {
+                Datum::Decimal(value) => key.extend([b'.', value.precision() as u8, value.scale()]),
+                value => key.push(u8::from(matches!(value, Datum::Int(_)))),
+            }
+        }
+        key.push(2 + u8::from(self.open.is_some()));
+        key.extend_from_slice(&settings.connection_collation.id().to_le_bytes());
+        let parse = settings.parse;
+        key.extend(
+            [parse.ansi_quotes, parse.no_backslash_escapes, parse.pipes_as_concat, parse.high_not_precedence]
+                .map(u8::from),
+        );
+        key.push(u8::from(parse.ignore_space));
+        key.extend_from_slice(self.database.as_deref().unwrap_or_default().as_bytes());
+        key
+    }
+
+    /// Parses and plans a text with parameters; `None` if its values should decide.
+    fn plan_text(&mut self, found: &Parameters) -> Option<ReadyPlan> {
+        let parsed = parse_one(&found.text, self.settings().parse).ok()?;
+        let with_plan = matches!(
+            parsed.statement,
+            Statement::Query(_) | Statement::Insert(_) | Statement::Update(_) | Statement::Delete(_)
+        );
+        let into = matches!(&parsed.statement, Statement::Query(query) if query.into.is_some());
+        let is_plain = parsed.warnings.is_empty() && parsed.set_vars.is_empty();
+        if !with_plan || into || !is_plain || parsed.params != found.values.len() || parsed.depth > DEEP {
+            return None;
+        }
+        let txn = StatementTxn::autocommit(self.client.clone(), TxnMode::Optimistic, true);
+        let text = Bytes::copy_from_slice(&found.text);
+        let request = Request { text, params: found.values.clone(), ..Request::default() };
+        let ctx = self.context(txn, &request, false, CancellationToken::new());
+        let plan = Arc::new(super::plan(&parsed.statement, parsed.params, &ctx).ok()?);
+        if !plan.cacheable || !is_sure(&plan) {
+            return None;
+        }
+        let cached = CachedPlan::new(&plan, &ctx, self.open.is_some());
+        let statements = &self.instance.statements;
+        let summary = statements.summary(&found.text, self.settings().parse, self.database.as_deref());
+        Some(ReadyPlan { statement: Arc::new(parsed.statement), cached, summary })
+    }
+
+    /// The plan of a text that was not parsed, if it still holds.
+    pub(crate) fn planned(
+        &self,
+        request: &Request,
+        ctx: &rutile_planner::context::StatementContext,
+    ) -> Option<Arc<Plan>> {
+        let TextPlan::Ready(ready) = request.planned.as_deref()? else { return None };
+        let holds =
+            ready.cached.key.holds(ctx, self.open.is_some()) && ready.cached.plan.accepts(&ctx.eval.params);
+        // Another account made it: whoever may not run it is told why by the binder.
+        let holds = holds && self.check_plan(&ready.cached.plan).is_ok();
+        holds.then(|| Arc::clone(&ready.cached.plan))
+    }
+
+    /// A plan was found that was made before: `@@last_plan_from_cache` of the next statement.
+    pub(crate) fn note_cached_plan(&self) {
+        self.state.plan_from_cache.store(true, Ordering::Relaxed);
+    }
+}
+
+/// Whether no other values of the parameters could ask for another plan.
+fn is_sure(plan: &Plan) -> bool {
+    plan.subqueries.is_empty()
+        && match &plan.body {
+            PlanBody::Query(query) => is_keyed(query),
+            PlanBody::Insert(insert) => matches!(insert.source, InsertSource::Values(_)),
+            PlanBody::Update(update) => update.targets.len() == 1 && is_keyed(&update.reader),
+            PlanBody::Delete(delete) => delete.targets.len() == 1 && is_keyed(&delete.reader),
+            PlanBody::Explain(_) => false,
+        }
+}
+
+/// Whether all rows come from points or a range of the rows' own keys, and conditions mean the same for parameters as for literals.
+fn is_keyed(plan: &PhysicalPlan) -> bool {
+    match &plan.node {
+        PhysicalNode::PointGet(get) => get.filter.iter().all(compares_alike),
+        PhysicalNode::BatchPointGet(get) => get.filter.iter().all(compares_alike),
+        PhysicalNode::TableReader(reader) => !reader.conditions.is_full() && reader.filter.is_empty(),
+        PhysicalNode::Filter { input, predicates } => {
+            predicates.iter().all(compares_alike) && is_keyed(input)
+        }
+        PhysicalNode::Project { input, .. }
+        | PhysicalNode::Sort { input, .. }
+        | PhysicalNode::Limit { input, .. } => is_keyed(input),
+        PhysicalNode::Aggregate(aggregate) => is_keyed(&aggregate.input),
+        _ => false,
+    }
+}
+
+/// Whether every parameter stands beside values of its own kind. A literal beside another kind of value is brought to that kind, or
+/// refused (`day = 'x'`), when the plan is made.
+fn compares_alike(predicate: &Expr) -> bool {
+    let mut alike = true;
+    predicate.visit(&mut |expr| {
+        let args = expr.args();
+        if let Some(param) = args.iter().find(|arg| matches!(arg, Expr::Param { .. })) {
+            let family = param.field_type().family();
+            let is_kin =
+                |arg: &Expr| arg.field_type().family() == family && arg.field_type().tp != MysqlType::Year;
+            alike &= args.len() > 1 && args.iter().all(is_kin);
+        }
+        alike
+    });
+    alike
+}

@@ -1,0 +1,204 @@
+//! Accounts of another server, from the dump of its database `mysql`.
+//!
+//! The tables of `mysql` are computed here. A session that writes to them, as one does that reads a dump, writes to tables of its own
+//! (`ddl::own_tables`); FLUSH PRIVILEGES then makes accounts of their rows, as it makes MySQL read its tables again.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use ahash::AHashMap;
+use rutile_expr::array::datum_at;
+use rutile_expr::context::Level;
+use rutile_expr::types::format;
+use serde_json::{Map, Value};
+use tokio_util::sync::CancellationToken;
+
+use crate::instance::now_micros;
+use crate::session::{QueryResult, Request, Session};
+use rutile_catalog::privilege::{Account, AccountName, AccountSet, AuthPlugin, Privileges, Terms, Tls};
+use rutile_error::{Error, Result};
+use rutile_parser::ParseOptions;
+use rutile_parser::parse_one;
+
+/// A row by its columns' names in lower case; NULL is left out.
+struct Row(AHashMap<String, String>);
+
+impl Row {
+    fn text(&self, column: &str) -> &str {
+        self.0.get(column).map_or("", String::as_str)
+    }
+
+    fn number(&self, column: &str) -> Option<u64> {
+        self.0.get(column)?.parse().ok()
+    }
+
+    fn is_yes(&self, column: &str) -> bool {
+        self.text(column) == "Y"
+    }
+
+    fn account(&self) -> AccountName {
+        AccountName::new(self.text("user"), self.text("host"))
+    }
+
+    /// Those privileges whose columns say yes.
+    fn privileges(&self) -> Privileges {
+        let given = Privileges::columns().filter(|(_, column)| self.is_yes(&column.to_lowercase()));
+        given.fold(Privileges::NONE, |all, (privilege, _)| all.or(privilege))
+    }
+
+    /// Those that a column lists.
+    fn listed(&self, column: &str) -> Privileges {
+        let names = self.text(column).split(',').filter_map(|name| Privileges::named(&name.to_uppercase()));
+        names.fold(Privileges::NONE, Privileges::or)
+    }
+}
+
+impl Session {
+    /// Takes on the accounts that the session's own tables of `mysql` hold, if it has any.
+    pub(in crate::session) async fn adopt_accounts(&mut self) -> Result<()> {
+        if self.schema().temporary("mysql", "user").is_none() {
+            return Ok(());
+        }
+        let access = self.state.access();
+        access.check_server("SUPER")?;
+        access.check_server("CREATE USER")?;
+        let mut found: BTreeMap<AccountName, Account> = BTreeMap::new();
+        for row in self.own_rows("user").await? {
+            match account(&row) {
+                Ok(account) => {
+                    found.insert(account.name.clone(), account);
+                }
+                Err(Some(reason)) => {
+                    let message = format!("The account {} was left out: {reason}", row.account());
+                    self.note(Level::Warning, 1105, message);
+                }
+                Err(None) => {}
+            }
+        }
+        self.add_grants(&mut found).await?;
+        let change = |accounts: &mut AccountSet| {
+            found.values().for_each(|account| accounts.put(account.clone()));
+            Ok(())
+        };
+        self.instance.catalog.change_accounts(change).await
+    }
+
+    /// What the tables beside `user` say of these accounts.
+    async fn add_grants(&mut self, found: &mut BTreeMap<AccountName, Account>) -> Result<()> {
+        for row in self.own_rows("db").await? {
+            if let Some(account) = found.get_mut(&row.account()) {
+                *account.grants.database_mut(row.text("db")) = row.privileges();
+            }
+        }
+        for row in self.own_rows("tables_priv").await? {
+            if let Some(account) = found.get_mut(&row.account()) {
+                let grant = account.grants.table_mut(row.text("db"), row.text("table_name"));
+                grant.privileges = row.listed("table_priv");
+                grant.grantor = row.text("grantor").to_owned();
+            }
+        }
+        for row in self.own_rows("columns_priv").await? {
+            if let Some(account) = found.get_mut(&row.account()) {
+                let grant = account.grants.table_mut(row.text("db"), row.text("table_name"));
+                *grant.column_mut(row.text("column_name")) = row.listed("column_priv");
+            }
+        }
+        for row in self.own_rows("global_grants").await? {
+            let known = rutile_catalog::privilege::dynamic(row.text("priv"));
+            if let (Some(account), Some(name)) = (found.get_mut(&row.account()), known) {
+                account.grants.dynamic.insert(name.to_owned(), row.is_yes("with_grant_option"));
+            }
+        }
+        for row in self.own_rows("role_edges").await? {
+            let role = AccountName::new(row.text("from_user"), row.text("from_host"));
+            let to = AccountName::new(row.text("to_user"), row.text("to_host"));
+            if found.contains_key(&role)
+                && let Some(account) = found.get_mut(&to)
+            {
+                account.roles.insert(role, row.is_yes("with_admin_option"));
+            }
+        }
+        for row in self.own_rows("default_roles").await? {
+            let role = AccountName::new(row.text("default_role_user"), row.text("default_role_host"));
+            if let Some(account) = found.get_mut(&row.account())
+                && account.roles.contains_key(&role)
+            {
+                account.default_roles.insert(role);
+            }
+        }
+        Ok(())
+    }
+
+    /// All rows of the session's own table in `mysql`; none if it has none of that name.
+    async fn own_rows(&mut self, table: &str) -> Result<Vec<Row>> {
+        if self.schema().temporary("mysql", table).is_none() {
+            return Ok(Vec::new());
+        }
+        let text = format!("SELECT * FROM mysql.{table}");
+        let statement = Arc::new(parse_one(text.as_bytes(), ParseOptions::default())?.statement);
+        let answer = Box::pin(self.run(statement, Request::default(), CancellationToken::new())).await?;
+        let QueryResult::Rows(result) = answer else { return Err(Error::internal("a SELECT without rows")) };
+        let (batches, _held) = result.rows.collect(&result.context.memory).await?;
+        self.end_execution(&result.context).await?;
+        let columns = &result.schema.columns;
+        let row = |batch: &arrow::record_batch::RecordBatch, number: usize| {
+            let cell = |(column, array): (&rutile_planner::plan::OutputColumn, &arrow::array::ArrayRef)| {
+                let value = datum_at(array, &column.ty, number);
+                (!value.is_null()).then(|| (column.name.to_lowercase(), format::to_text(&value, &column.ty)))
+            };
+            Row(columns.iter().zip(batch.columns()).filter_map(cell).collect())
+        };
+        Ok(batches
+            .iter()
+            .flat_map(|batch| (0..batch.num_rows()).map(move |number| row(batch, number)))
+            .collect())
+    }
+}
+
+/// The account of a row of `mysql.user`, or why there is none: nothing is said of those that every MySQL has.
+fn account(row: &Row) -> Result<Account, Option<String>> {
+    let name = row.account();
+    if name.user.starts_with("mysql.") {
+        return Err(None);
+    }
+    if name.user == "root" {
+        return Err(Some("root stays as it is".to_owned()));
+    }
+    let mut account = Account::new(name);
+    account.plugin = AuthPlugin::from_name(row.text("plugin")).map_err(|error| Some(error.to_string()))?;
+    account.auth = row.text("authentication_string").as_bytes().to_vec();
+    account.locked = row.is_yes("account_locked");
+    account.grants.global = row.privileges();
+    account.terms = Terms {
+        tls: match row.text("ssl_type") {
+            "" => Tls::None,
+            "ANY" => Tls::Ssl,
+            _ => return Err(Some("it has to show a certificate".to_owned())),
+        },
+        queries_per_hour: row.number("max_questions").unwrap_or(0),
+        updates_per_hour: row.number("max_updates").unwrap_or(0),
+        connections_per_hour: row.number("max_connections").unwrap_or(0),
+        connections_max: row.number("max_user_connections").unwrap_or(0),
+        expired: row.is_yes("password_expired"),
+        lifetime_days: row.number("password_lifetime"),
+        changed_ms: now_micros() / 1000,
+        history: row.number("password_reuse_history"),
+        reuse_days: row.number("password_reuse_time"),
+        require_current: row.0.get("password_require_current").map(|value| value == "Y"),
+        ..Terms::default()
+    };
+    let attributes: Map<String, Value> =
+        serde_json::from_str(row.text("user_attributes")).unwrap_or_default();
+    if attributes.contains_key("Restrictions") {
+        return Err(Some("some of its privileges are revoked in part".to_owned()));
+    }
+    if let Some(old) = attributes.get("additional_password").and_then(Value::as_str) {
+        account.old_auth = old.as_bytes().to_vec();
+    }
+    account.terms.attribute = attributes.get("metadata").and_then(Value::as_object).cloned();
+    if let Some(locking) = attributes.get("Password_locking") {
+        account.terms.failed_logins = locking["failed_login_attempts"].as_u64().unwrap_or(0);
+        account.terms.lock_days = locking["password_lock_time_days"].as_i64().unwrap_or(0);
+    }
+    Ok(account)
+}

@@ -1,0 +1,366 @@
+//! GRANT and REVOKE of privileges.
+
+use std::collections::BTreeMap;
+
+use rutile_expr::context::Level;
+
+use crate::instance::now_micros;
+use crate::session::Session;
+use rutile_catalog::model::InfoSchema;
+use rutile_catalog::privilege::{Access, AccountName, AccountSet, DYNAMIC, Grants, Privileges, dynamic};
+use rutile_error::{Error, Result};
+use rutile_parser::ast;
+use rutile_parser::ast::{Grant, GrantLevel, Revoke, SetRole};
+
+/// What a statement is about.
+enum Scope {
+    Server,
+    /// A pattern.
+    Database(String),
+    Table {
+        database: String,
+        table: String,
+    },
+}
+
+/// What a statement gives or takes.
+#[derive(Default)]
+struct Named {
+    /// ALL was said.
+    all: bool,
+    privileges: Privileges,
+    /// On single columns.
+    columns: BTreeMap<String, Privileges>,
+    dynamic: Vec<&'static str>,
+    /// Nothing but dynamic privileges was named.
+    only_dynamic: bool,
+    /// Names of no privilege.
+    unknown: Vec<String>,
+}
+
+fn mysql(code: u16, state: &'static str, message: impl Into<String>) -> Error {
+    Error::Mysql { code, state, message: message.into() }
+}
+
+/// The note about somebody whom IGNORE UNKNOWN USER passes over.
+pub(super) fn ignored(name: &AccountName) -> (u16, String) {
+    (3162, format!("Authorization ID {} does not exist.", name.user))
+}
+
+/// Errors 1141 and 1147.
+fn no_such_grant(name: &AccountName, scope: &Scope) -> Error {
+    let base = format!("There is no such grant defined for user '{}' on host '{}'", name.user, name.host);
+    match scope {
+        Scope::Table { table, .. } => mysql(1147, "42000", format!("{base} on table '{table}'")),
+        Scope::Server | Scope::Database(_) => mysql(1141, "42000", base),
+    }
+}
+
+impl Named {
+    /// What a statement names, if it can be granted there.
+    fn new(list: &[ast::Privilege], scope: &Scope) -> Result<Named> {
+        let mut named = Named { only_dynamic: true, ..Named::default() };
+        for ast::Privilege { name, columns } in list {
+            if let Some(name) = dynamic(name) {
+                if !matches!(scope, Scope::Server) {
+                    return Err(mysql(
+                        3619,
+                        "HY000",
+                        format!("Illegal privilege level specified for {name}"),
+                    ));
+                }
+                named.dynamic.push(name);
+                continue;
+            }
+            named.only_dynamic = false;
+            let privilege = match (name.as_str(), scope) {
+                ("USAGE", _) => Privileges::NONE,
+                ("ALL", Scope::Server) => Privileges::OF_SERVER,
+                ("ALL", Scope::Database(_)) => Privileges::OF_DATABASE,
+                ("ALL", Scope::Table { .. }) => Privileges::OF_TABLE,
+                _ => match Privileges::named(name) {
+                    Some(privilege) => privilege,
+                    None => {
+                        named.unknown.push(name.clone());
+                        continue;
+                    }
+                },
+            };
+            named.all |= name == "ALL";
+            match columns.is_empty() {
+                true => named.privileges = named.privileges.or(privilege),
+                false => columns.iter().for_each(|column| {
+                    let known = named.columns.entry(column.clone()).or_default();
+                    *known = known.or(privilege);
+                }),
+            }
+        }
+        let illegal =
+            "Illegal GRANT/REVOKE command; please consult the manual to see which privileges can be used";
+        let beyond = |most: Privileges| !most.or(Privileges::GRANT).has(named.privileges);
+        match scope {
+            Scope::Database(_) if beyond(Privileges::OF_DATABASE) => {
+                Err(Error::WrongUsage { left: "DB GRANT".into(), right: "GLOBAL PRIVILEGES".into() })
+            }
+            Scope::Table { .. } if beyond(Privileges::OF_TABLE) => Err(mysql(1144, "42000", illegal)),
+            Scope::Server | Scope::Database(_) if !named.columns.is_empty() => {
+                Err(mysql(1144, "42000", illegal))
+            }
+            _ => Ok(named),
+        }
+    }
+
+    /// On tables and columns.
+    fn total(&self) -> Privileges {
+        self.columns.values().fold(self.privileges, |all, column| all.or(*column))
+    }
+
+    /// Adds to what somebody has.
+    fn give(&self, grants: &mut Grants, scope: &Scope, option: bool, by: &Access) {
+        let privileges = if option { self.privileges.or(Privileges::GRANT) } else { self.privileges };
+        match scope {
+            Scope::Server => {
+                if !self.only_dynamic {
+                    grants.global = grants.global.or(privileges);
+                }
+                // Whoever grants ALL gives of these what it may give.
+                let all =
+                    DYNAMIC.iter().filter(|name| self.all && by.grants.dynamic.get(**name) == Some(&true));
+                for name in self.dynamic.iter().chain(all) {
+                    *grants.dynamic.entry((*name).to_owned()).or_default() |= option;
+                }
+            }
+            Scope::Database(pattern) => {
+                let known = grants.database_mut(pattern);
+                *known = known.or(privileges);
+            }
+            Scope::Table { database, table } => {
+                let grant = grants.table_mut(database, table);
+                grant.privileges = grant.privileges.or(privileges);
+                for (column, privileges) in &self.columns {
+                    let known = grant.column_mut(column);
+                    *known = known.or(*privileges);
+                }
+                grant.grantor = format!("{}@{}", by.account.user, by.account.host);
+                grant.at_ms = now_micros() / 1000;
+            }
+        }
+        grants.tidy();
+    }
+
+    /// Takes from what somebody has; `None` if that is not there.
+    fn take(&self, grants: &mut Grants, scope: &Scope) -> Option<()> {
+        match scope {
+            Scope::Server => {
+                grants.global = grants.global.without(self.privileges);
+                grants.dynamic.retain(|name, _| !self.all && !self.dynamic.contains(&name.as_str()));
+            }
+            Scope::Database(pattern) => {
+                let known = grants.database_mut(pattern);
+                if known.is_none() || !self.all && !known.has(self.privileges) {
+                    return None;
+                }
+                *known = known.without(self.privileges);
+            }
+            Scope::Table { database, table } => {
+                let grant = grants.tables.iter_mut().find(|grant| grant.is_on(database, table))?;
+                if !self.all && !grant.privileges.or(grant.on_columns()).has(self.privileges) {
+                    return None;
+                }
+                grant.privileges = grant.privileges.without(self.privileges);
+                // Without the table nobody keeps single columns of it.
+                grant.columns.values_mut().for_each(|known| *known = known.without(self.privileges));
+                for (column, privileges) in &self.columns {
+                    let known = grant.column_mut(column);
+                    if !known.has(*privileges) {
+                        return None;
+                    }
+                    *known = known.without(*privileges);
+                }
+            }
+        }
+        grants.tidy();
+        Some(())
+    }
+}
+
+impl Session {
+    /// MySQL advises against SUPER, and so it says here.
+    fn remark_super(&self, privileges: &[ast::Privilege]) {
+        if privileges.iter().any(|privilege| privilege.name == "SUPER") {
+            self.note(Level::Warning, 1287, "The SUPER privilege identifier is deprecated".to_owned());
+        }
+    }
+
+    fn scope(&self, level: &GrantLevel) -> Result<Scope> {
+        let current = || self.database().map(str::to_owned).ok_or(Error::NoDatabase);
+        Ok(match level {
+            GrantLevel::Global => Scope::Server,
+            GrantLevel::CurrentDatabase => Scope::Database(current()?),
+            GrantLevel::Database(pattern) => Scope::Database(pattern.clone()),
+            GrantLevel::Table(name) => {
+                let database = name.schema.clone().map_or_else(current, Ok)?;
+                Scope::Table { database, table: name.name.clone() }
+            }
+            GrantLevel::Routine { kind, name } => {
+                let kind = if kind == "PROCEDURE" { "PROCEDURE" } else { "FUNCTION" };
+                return Err(Error::DoesNotExist { kind, name: name.name.clone() });
+            }
+        })
+    }
+
+    /// Whoever gives or takes a privilege must have it, and the right to give it.
+    fn check_grantor(&self, named: &Named, scope: &Scope) -> Result<()> {
+        let access = self.state.access();
+        let wanted = named.total().or(Privileges::GRANT);
+        match scope {
+            Scope::Server => {
+                let may = |name: &&str| access.grants.dynamic.get(*name) == Some(&true);
+                if !named.dynamic.iter().all(may) {
+                    return Err(Error::SpecificAccessDenied { privilege: "GRANT OPTION".to_owned() });
+                }
+                match named.only_dynamic || access.has_everywhere(wanted) {
+                    true => Ok(()),
+                    false => Err(self.denied_login()),
+                }
+            }
+            Scope::Database(pattern) => access.check_database(wanted, pattern),
+            Scope::Table { database, table } => access.check_table(wanted, database, table),
+        }
+    }
+
+    /// `GRANT privileges ON level TO users`
+    pub(super) async fn grant(&self, grant: &Grant) -> Result<()> {
+        let scope = self.scope(&grant.level)?;
+        let named = Named::new(&grant.privileges, &scope)?;
+        if !named.unknown.is_empty() {
+            let text = "You have an error in your SQL syntax; check the manual that corresponds to your MySQL server version for \
+                        the right syntax to use";
+            return Err(mysql(1149, "42000", text));
+        }
+        self.check_grantor(&named, &scope)?;
+        if let Some((user, roles)) = &grant.as_user {
+            self.check_grant_as(user, roles.as_ref(), &scope)?;
+        }
+        let scope = known_table(scope, &named, &self.instance.catalog.snapshot())?;
+        let (to, by) = (self.all_named(&grant.to), self.state.access());
+        let change = |accounts: &mut AccountSet| {
+            for name in &to {
+                let unknown = || mysql(1410, "42000", "You are not allowed to create a user with GRANT");
+                let account = accounts.get_mut(name).ok_or_else(unknown)?;
+                named.give(&mut account.grants, &scope, grant.with_grant_option, &by);
+            }
+            Ok(())
+        };
+        self.instance.catalog.change_accounts(change).await?;
+        self.remark_super(&grant.privileges);
+        Ok(())
+    }
+
+    /// `AS user WITH ROLE …` limits what is granted to what that user may do, where privileges can be taken back in part. They cannot
+    /// here, so it changes nothing, as in MySQL without `partial_revokes`.
+    fn check_grant_as(&self, user: &ast::Account, roles: Option<&SetRole>, scope: &Scope) -> Result<()> {
+        if !matches!(scope, Scope::Server) {
+            let text = "GRANT ... AS is currently supported only for global privileges.";
+            return Err(mysql(3835, "HY000", text));
+        }
+        let snapshot = self.instance.catalog.snapshot();
+        let known = snapshot.accounts().get(&self.named(user));
+        let named = match roles {
+            Some(SetRole::Roles(roles) | SetRole::AllExcept(roles)) => self.all_named(roles),
+            _ => Vec::new(),
+        };
+        match known.is_some_and(|account| named.iter().all(|role| account.roles.contains_key(role))) {
+            true => Ok(()),
+            false => Err(mysql(
+                3836,
+                "HY000",
+                "Either some of the authorization IDs in the AS clause are invalid or the current user lacks privileges to \
+                 execute the statement.",
+            )),
+        }
+    }
+
+    /// `REVOKE privileges ON level FROM users`, `REVOKE ALL, GRANT OPTION FROM users`
+    pub(super) async fn revoke(&self, revoke: &Revoke) -> Result<()> {
+        let mut notes = Vec::new();
+        let asked = match &revoke.level {
+            None => {
+                self.state.access().check_server("CREATE USER")?;
+                None
+            }
+            Some(level) => {
+                let scope = self.scope(level)?;
+                let named = Named::new(&revoke.privileges, &scope)?;
+                for name in &named.unknown {
+                    let error = format!("Dynamic privilege '{name}' is not registered with the server.");
+                    match revoke.if_exists {
+                        true => self.note(Level::Warning, 3929, error),
+                        false => return Err(mysql(3929, "HY000", error)),
+                    }
+                }
+                self.check_grantor(&named, &scope)?;
+                Some((named, scope))
+            }
+        };
+        let from = self.all_named(&revoke.from);
+        let change = |accounts: &mut AccountSet| {
+            notes.clear();
+            for name in &from {
+                let Some(account) = accounts.get_mut(name) else {
+                    if !revoke.ignore_unknown {
+                        return Err(not_revoked(name, asked.as_ref()));
+                    }
+                    notes.push(ignored(name));
+                    continue;
+                };
+                let Some((named, scope)) = &asked else {
+                    account.grants = Grants::default();
+                    continue;
+                };
+                let mut grants = account.grants.clone();
+                if named.take(&mut grants, scope).is_some() {
+                    account.grants = grants;
+                } else {
+                    let error = no_such_grant(name, scope);
+                    if !revoke.if_exists {
+                        return Err(error);
+                    }
+                    notes.push((error.code(), error.to_string()));
+                }
+            }
+            Ok(())
+        };
+        self.instance.catalog.change_accounts(change).await?;
+        self.remark_super(&revoke.privileges);
+        notes.into_iter().for_each(|(code, message)| self.note(Level::Warning, code, message));
+        Ok(())
+    }
+}
+
+/// What REVOKE says of an account that is not there.
+fn not_revoked(name: &AccountName, asked: Option<&(Named, Scope)>) -> Error {
+    match asked {
+        Some((named, scope)) if !(named.all && matches!(scope, Scope::Server)) => no_such_grant(name, scope),
+        _ => mysql(1269, "HY000", "Can't revoke all privileges for one or more of the requested users"),
+    }
+}
+
+/// The table in its own spelling. Only who may create it can have privileges on one that is not there.
+fn known_table(scope: Scope, named: &Named, schema: &InfoSchema) -> Result<Scope> {
+    let Scope::Table { database, table } = scope else { return Ok(scope) };
+    let Some(info) = schema.table(&database, &table) else {
+        return match named.privileges.has(Privileges::CREATE) {
+            true => Ok(Scope::Table { database, table }),
+            false => Err(Error::NoSuchTable { db: database, table }),
+        };
+    };
+    let missing = named.columns.keys().find(|column| info.column_offset(column).is_none());
+    match missing {
+        Some(column) => Err(Error::bad_field(column, &info.name)),
+        None => {
+            let database = schema.database(&database).map_or(database, |entry| entry.info.name.clone());
+            Ok(Scope::Table { database, table: info.name.clone() })
+        }
+    }
+}

@@ -1,0 +1,87 @@
+//! Statements about accounts, and KILL. Each is a change of the set of all accounts ([`AccountSet`]), made in one transaction.
+
+mod adopt;
+mod grant;
+mod roles;
+mod root;
+mod users;
+
+use rutile_expr::context::Level;
+
+use crate::session::{QueryResult, Session};
+use rutile_catalog::privilege::AccountName;
+use rutile_error::{Error, Result};
+use rutile_parser::ast;
+use rutile_parser::ast::{Kill, Statement};
+use rutile_planner::context::StatementContext;
+
+impl Session {
+    /// The account that a statement means.
+    fn named(&self, account: &ast::Account) -> AccountName {
+        match account.current {
+            true => self.state.account.read().clone(),
+            false => AccountName::new(&account.user, &account.host),
+        }
+    }
+
+    fn all_named(&self, accounts: &[ast::Account]) -> Vec<AccountName> {
+        accounts.iter().map(|account| self.named(account)).collect()
+    }
+
+    fn note(&self, level: Level, code: u16, message: String) {
+        self.warnings.push(level, code, message);
+    }
+
+    /// Runs one of the statements about accounts.
+    pub(crate) async fn change_accounts(&mut self, statement: &Statement) -> Result<QueryResult> {
+        match statement {
+            Statement::CreateUser(create) => return self.create_users(create).await,
+            Statement::AlterUser(alter) => return self.alter_users(alter).await,
+            Statement::SetPassword(set) => return self.set_password(set).await,
+            Statement::DropUser { if_exists, users } => self.drop_users(*if_exists, users).await?,
+            Statement::RenameUser(pairs) => self.rename_users(pairs).await?,
+            Statement::Grant(grant) => self.grant(grant).await?,
+            Statement::Revoke(revoke) => self.revoke(revoke).await?,
+            Statement::CreateRole { if_not_exists, roles } => {
+                self.create_roles(*if_not_exists, roles).await?
+            }
+            Statement::DropRole { if_exists, roles } => self.drop_roles(*if_exists, roles).await?,
+            Statement::GrantRoles { roles, to, with_admin } => {
+                self.grant_roles(roles, to, *with_admin).await?;
+            }
+            Statement::RevokeRoles { roles, from, if_exists, ignore_unknown } => {
+                self.revoke_roles(roles, from, *if_exists, *ignore_unknown).await?;
+            }
+            Statement::SetRole(roles) => self.set_role(roles)?,
+            Statement::SetDefaultRole { roles, users } => self.set_default_roles(roles, users).await?,
+            _ => return Err(Error::internal("not a statement about accounts")),
+        }
+        Ok(QueryResult::Ok(self.ok()))
+    }
+
+    /// `KILL [QUERY | CONNECTION] id`
+    pub(crate) fn kill(&mut self, kill: &Kill, ctx: &StatementContext) -> Result<()> {
+        let (datum, _) = self.constant(&kill.id, ctx)?;
+        let id = datum.as_u64().or_else(|| datum.as_i64().and_then(|id| u64::try_from(id).ok()));
+        let id = id.ok_or(Error::NoSuchThread { id: 0 })?;
+        self.kill_connection(id, kill.query)
+    }
+
+    /// Stops a connection's statement, or the connection.
+    pub fn kill_connection(&mut self, id: u64, query_only: bool) -> Result<()> {
+        let target = self.instance.connection(id).ok_or(Error::NoSuchThread { id })?;
+        let access = self.state.access();
+        if target.user() != access.account.user && access.check_server("SUPER or CONNECTION_ADMIN").is_err() {
+            return Err(Error::KillDenied { id });
+        }
+        if target.id == self.connection.id {
+            self.released |= !query_only;
+            return Err(Error::QueryInterrupted);
+        }
+        match query_only {
+            true => target.kill_query(),
+            false => target.kill(),
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,217 @@
+//! CREATE ROLE, DROP ROLE, GRANT and REVOKE of roles, SET ROLE, SET DEFAULT ROLE.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use rutile_expr::context::Level;
+
+use crate::session::Session;
+use rutile_catalog::privilege::{Account, AccountName, AccountSet};
+use rutile_error::{Error, Result};
+use rutile_parser::ast;
+use rutile_parser::ast::SetRole;
+use rutile_planner::context::Environment;
+
+/// Error 3523.
+pub(super) fn unknown(name: &AccountName) -> Error {
+    let message = format!("Unknown authorization ID {}", name.quoted());
+    Error::Mysql { code: 3523, state: "HY000", message }
+}
+
+/// Error 3628.
+pub(super) fn is_mandatory(role: &AccountName) -> Error {
+    let message = format!(
+        "The role {} is a mandatory role and can't be revoked or dropped. The restriction can be lifted by excluding the role \
+         identifier from the global variable mandatory_roles.",
+        role.quoted()
+    );
+    Error::Mysql { code: 3628, state: "HY000", message }
+}
+
+/// Error 3530.
+fn not_granted(role: &AccountName, to: &AccountName) -> Error {
+    let message = format!("{} is not granted to {}", role.quoted(), to.quoted());
+    Error::Mysql { code: 3530, state: "HY000", message }
+}
+
+impl Session {
+    /// `CREATE ROLE`
+    pub(super) async fn create_roles(&self, if_not_exists: bool, roles: &[ast::Account]) -> Result<()> {
+        self.state.access().check_server("CREATE USER, CREATE ROLE")?;
+        let names = self.all_named(roles);
+        super::users::check_lengths(&names)?;
+        let mut known = Vec::new();
+        let change = |accounts: &mut AccountSet| {
+            known.clear();
+            for name in &names {
+                match accounts.get(name) {
+                    Some(_) => known.push(name.clone()),
+                    None => accounts.put(Account::role(name.clone())),
+                }
+            }
+            match known.is_empty() || if_not_exists {
+                true => Ok(()),
+                false => Err(super::users::failed("CREATE ROLE", &known, super::users::EXISTS)),
+            }
+        };
+        self.instance.catalog.change_accounts(change).await?;
+        for name in known {
+            self.note(Level::Note, 3163, format!("Authorization ID {name} already exists."));
+        }
+        Ok(())
+    }
+
+    /// `DROP ROLE`
+    pub(super) async fn drop_roles(&self, if_exists: bool, roles: &[ast::Account]) -> Result<()> {
+        self.state.access().check_server("CREATE USER, DROP ROLE")?;
+        self.drop_accounts("DROP ROLE", if_exists, self.all_named(roles)).await
+    }
+
+    /// Whoever has a role WITH ADMIN OPTION may give and take it; ROLE_ADMIN any.
+    fn check_role_admin(&self, roles: &[AccountName]) -> Result<()> {
+        let snapshot = self.instance.catalog.snapshot();
+        let own = snapshot.accounts().get(&self.state.account.read());
+        let has = |role: &AccountName| own.is_some_and(|own| own.roles.get(role) == Some(&true));
+        match roles.iter().all(has) {
+            true => Ok(()),
+            false => self.state.access().check_server("WITH ADMIN, ROLE_ADMIN, SUPER"),
+        }
+    }
+
+    /// `GRANT role TO user`
+    pub(super) async fn grant_roles(
+        &self,
+        roles: &[ast::Account],
+        to: &[ast::Account],
+        with_admin: bool,
+    ) -> Result<()> {
+        let (roles, to) = (self.all_named(roles), self.all_named(to));
+        self.check_role_admin(&roles)?;
+        let change = |accounts: &mut AccountSet| {
+            if let Some(missing) = roles.iter().chain(&to).find(|name| accounts.get(name).is_none()) {
+                return Err(unknown(missing));
+            }
+            for name in &to {
+                for role in &roles {
+                    if accounts.with_roles(std::slice::from_ref(role)).iter().any(|other| other.name == *name)
+                    {
+                        let message = format!(
+                            "User account {} is directly or indirectly granted to the role {}. The GRANT would create a loop",
+                            name.quoted(),
+                            role.quoted()
+                        );
+                        return Err(Error::Mysql { code: 4027, state: "HY000", message });
+                    }
+                    let account = accounts.get_mut(name).ok_or_else(|| unknown(name))?;
+                    *account.roles.entry(role.clone()).or_default() |= with_admin;
+                }
+            }
+            Ok(())
+        };
+        self.instance.catalog.change_accounts(change).await
+    }
+
+    /// `REVOKE role FROM user`
+    pub(super) async fn revoke_roles(
+        &self,
+        roles: &[ast::Account],
+        from: &[ast::Account],
+        if_exists: bool,
+        ignore_unknown: bool,
+    ) -> Result<()> {
+        let (roles, from) = (self.all_named(roles), self.all_named(from));
+        self.check_role_admin(&roles)?;
+        let mandatory = self.state.mandatory_roles();
+        if let Some(role) = roles.iter().find(|role| mandatory.contains(role)) {
+            return Err(is_mandatory(role));
+        }
+        let mut notes = Vec::new();
+        let change = |accounts: &mut AccountSet| {
+            notes.clear();
+            for role in roles.iter().filter(|role| accounts.get(role).is_none()) {
+                if !if_exists {
+                    return Err(unknown(role));
+                }
+                notes.push((3523, unknown(role).to_string()));
+            }
+            for name in &from {
+                let Some(account) = accounts.get_mut(name) else {
+                    if !ignore_unknown {
+                        return Err(unknown(name));
+                    }
+                    notes.push(super::grant::ignored(name));
+                    continue;
+                };
+                account.roles.retain(|role, _| !roles.contains(role));
+                account.default_roles.retain(|role| !roles.contains(role));
+            }
+            Ok(())
+        };
+        self.instance.catalog.change_accounts(change).await?;
+        notes.into_iter().for_each(|(code, message)| self.note(Level::Warning, code, message));
+        Ok(())
+    }
+
+    /// `SET ROLE`
+    pub(super) fn set_role(&mut self, set: &SetRole) -> Result<()> {
+        let name = self.state.account.read().clone();
+        let snapshot = self.instance.catalog.snapshot();
+        let account = snapshot.accounts().get(&name);
+        let defaults = account.map(|account| account.default_roles.clone()).unwrap_or_default();
+        let roles = self.chosen(set, &name, account, defaults)?;
+        self.state.take_roles(roles);
+        self.describe_connection();
+        Ok(())
+    }
+
+    /// The roles a statement chooses among those of an account.
+    fn chosen(
+        &self,
+        set: &SetRole,
+        name: &AccountName,
+        account: Option<&Arc<Account>>,
+        defaults: BTreeSet<AccountName>,
+    ) -> Result<BTreeSet<AccountName>> {
+        let mut granted: BTreeSet<AccountName> =
+            account.into_iter().flat_map(|account| account.roles.keys().cloned()).collect();
+        granted.extend(self.state.mandatory_roles());
+        Ok(match set {
+            SetRole::Default => defaults,
+            SetRole::None => BTreeSet::new(),
+            SetRole::All => granted,
+            SetRole::AllExcept(roles) => {
+                let roles = self.all_named(roles);
+                granted.into_iter().filter(|role| !roles.contains(role)).collect()
+            }
+            SetRole::Roles(roles) => {
+                let roles = self.all_named(roles);
+                match roles.iter().find(|role| !granted.contains(role)) {
+                    Some(role) => return Err(not_granted(role, name)),
+                    None => roles.into_iter().collect(),
+                }
+            }
+        })
+    }
+
+    /// `SET DEFAULT ROLE … TO …`
+    pub(super) async fn set_default_roles(&self, roles: &SetRole, users: &[ast::Account]) -> Result<()> {
+        self.change_default_roles(roles, self.all_named(users)).await
+    }
+
+    /// The same of ALTER USER: everybody may choose among their own.
+    pub(super) async fn change_default_roles(&self, roles: &SetRole, users: Vec<AccountName>) -> Result<()> {
+        let own = self.state.account.read().clone();
+        if users.iter().any(|user| *user != own) {
+            self.state.access().check_server("CREATE USER")?;
+        }
+        let change = |accounts: &mut AccountSet| {
+            for name in &users {
+                let known = accounts.get(name);
+                let chosen = self.chosen(roles, name, known, BTreeSet::new())?;
+                accounts.get_mut(name).ok_or_else(|| unknown(name))?.default_roles = chosen;
+            }
+            Ok(())
+        };
+        self.instance.catalog.change_accounts(change).await
+    }
+}

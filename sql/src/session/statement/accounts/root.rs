@@ -1,0 +1,36 @@
+//! The password of a new cluster's root.
+
+use crate::instance::{Instance, now_micros};
+use rutile_catalog::privilege::password::{hash_password, random_password};
+use rutile_catalog::privilege::{Account, AccountSet};
+use rutile_error::Result;
+
+/// 119 bits.
+const PASSWORD_LENGTH: usize = 20;
+
+impl Instance {
+    /// Gives root a password where it has none: the one given, or, if `make_up` is said and no account was ever changed, a new one, which
+    /// is answered.
+    pub async fn secure_root(&self, given: Option<String>, make_up: bool) -> Result<Option<String>> {
+        let name = Account::root().name;
+        let is_open = |accounts: &AccountSet| accounts.get(&name).is_some_and(|root| root.auth.is_empty());
+        let schema = self.catalog.snapshot();
+        let made_up = (make_up && given.is_none() && schema.accounts().is_untouched())
+            .then(|| random_password(PASSWORD_LENGTH));
+        let Some(password) = given.or_else(|| made_up.clone()) else { return Ok(None) };
+        if !is_open(schema.accounts()) {
+            return Ok(None);
+        }
+        let mut was_open = false;
+        let change = |accounts: &mut AccountSet| {
+            was_open = is_open(accounts);
+            if let Some(root) = accounts.get_mut(&name).filter(|_| was_open) {
+                root.auth = hash_password(root.plugin, password.as_bytes());
+                root.terms.changed_ms = now_micros() / 1000;
+            }
+            Ok(())
+        };
+        self.catalog.change_accounts(change).await?;
+        Ok(made_up.filter(|_| was_open))
+    }
+}

@@ -1,0 +1,482 @@
+//! CREATE USER, ALTER USER, DROP USER, RENAME USER, SET PASSWORD.
+
+use std::sync::Arc;
+
+use rutile_expr::context::Level;
+use rutile_expr::types::{Collation, Datum, FieldType};
+
+use crate::instance::now_micros;
+use crate::session::{QueryResult, Session};
+use rutile_catalog::privilege::password::{hash_password, is_hash, random_password, verify};
+use rutile_catalog::privilege::{Account, AccountName, AccountSet, AuthPlugin, PastPassword, Terms, Tls};
+use rutile_error::{Error, Result};
+use rutile_parser::ast;
+use rutile_parser::ast::{AuthOption, CreateUser, PasswordOption, Requirement, SetPassword, UserLimit};
+use rutile_planner::context::{Environment, Output, Rows};
+use rutile_planner::plan::schema::{OutputColumn, Schema};
+
+pub(super) const EXISTS: &str = "User account already exists";
+const MISSING: &str = "User account does not exist";
+const USER_CHARS_MAX: usize = 32;
+const HOST_CHARS_MAX: usize = 255;
+
+/// `Operation … failed for 'a'@'%' (reason),'b'@'%' (reason)`
+pub(super) fn failed(operation: &'static str, names: &[AccountName], reason: &str) -> Error {
+    let reason = if reason.is_empty() { String::new() } else { format!(" ({reason})") };
+    let users: Vec<String> = names.iter().map(|name| format!("{name}{reason}")).collect();
+    Error::UserOperationFailed { operation, users: users.join(",") }
+}
+
+/// Whether names are as long as names may be.
+pub(super) fn check_lengths(names: &[AccountName]) -> Result<()> {
+    for name in names {
+        for (text, what, max) in
+            [(&name.user, "user name", USER_CHARS_MAX), (&name.host, "host name", HOST_CHARS_MAX)]
+        {
+            if text.chars().count() > max {
+                let text: String = text.chars().take(70).collect();
+                let message =
+                    format!("String '{text}' is too long for {what} (should be no longer than {max})");
+                return Err(Error::Mysql { code: 1470, state: "HY000", message });
+            }
+        }
+    }
+    Ok(())
+}
+
+/// What is asked of new passwords where an account says nothing of its own.
+#[derive(Clone, Copy)]
+struct Policy {
+    require_current: bool,
+    history: u64,
+    reuse_days: u64,
+    /// Of passwords that are made up.
+    length: usize,
+}
+
+/// A password that was made up, to be told once.
+struct Generated {
+    name: AccountName,
+    password: String,
+}
+
+impl Session {
+    /// `CREATE USER`
+    pub(super) async fn create_users(&mut self, create: &CreateUser) -> Result<QueryResult> {
+        self.state.access().check_server("CREATE USER")?;
+        let names: Vec<_> = create.users.iter().map(|(account, _)| self.named(account)).collect();
+        check_lengths(&names)?;
+        let terms = changed_terms(Terms::default(), create)?;
+        let roles = match &create.default_roles {
+            Some(ast::SetRole::Roles(roles)) => self.all_named(roles),
+            _ => Vec::new(),
+        };
+        let (mut known, mut generated) = (Vec::new(), Vec::new());
+        let policy = self.password_policy();
+        let change = |accounts: &mut AccountSet| {
+            known = names.iter().filter(|name| accounts.get(name).is_some()).cloned().collect();
+            generated.clear();
+            if let Some(role) = roles.iter().find(|role| accounts.get(role).is_none()) {
+                return Err(unknown_id(&role.quoted()));
+            }
+            for (name, (_, option)) in names.iter().zip(&create.users) {
+                if accounts.get(name).is_some() {
+                    if !known.contains(name) {
+                        known.push(name.clone());
+                    }
+                    continue;
+                }
+                let mut account = Account::new(name.clone());
+                account.terms = terms.clone();
+                account.terms.changed_ms = now_micros() / 1000;
+                account.locked = create.account_locked.unwrap_or(false);
+                generated.extend(apply_auth(&mut account, option, true, policy)?);
+                account.terms.expired |= terms.expired;
+                account.roles = roles.iter().map(|role| (role.clone(), false)).collect();
+                account.default_roles = roles.iter().cloned().collect();
+                accounts.put(account);
+            }
+            match known.is_empty() || create.if_clause {
+                true => Ok(()),
+                false => Err(failed("CREATE USER", &known, EXISTS)),
+            }
+        };
+        self.instance.catalog.change_accounts(change).await?;
+        for name in known {
+            self.note(Level::Note, 3163, format!("Authorization ID {name} already exists."));
+        }
+        self.tell(generated)
+    }
+
+    /// `ALTER USER`: everybody may change their own password, the rest needs CREATE USER.
+    pub(super) async fn alter_users(&mut self, alter: &CreateUser) -> Result<QueryResult> {
+        let names: Vec<_> = alter.users.iter().map(|(account, _)| self.named(account)).collect();
+        if let Some(roles) = &alter.default_roles {
+            self.change_default_roles(roles, names).await?;
+            return Ok(QueryResult::Ok(self.ok()));
+        }
+        let own = self.state.account.read().clone();
+        let only_password = *alter == CreateUser { users: alter.users.clone(), ..only_users(alter) };
+        let proves = |(_, option): &(ast::Account, AuthOption)| *option != AuthOption::default();
+        if !only_password || names.iter().any(|name| *name != own) || !alter.users.iter().all(proves) {
+            self.state.access().check_server("CREATE USER")?;
+        }
+        let (mut missing, mut generated) = (Vec::new(), Vec::new());
+        let policy = self.password_policy();
+        let change = |accounts: &mut AccountSet| {
+            (missing, generated) = (Vec::new(), Vec::new());
+            for (name, (_, option)) in names.iter().zip(&alter.users) {
+                let Some(account) = accounts.get_mut(name) else {
+                    missing.push(name.clone());
+                    continue;
+                };
+                check_replaced(account, option, *name == own, policy)?;
+                generated.extend(apply_auth(account, option, false, policy)?);
+                account.terms = changed_terms(std::mem::take(&mut account.terms), alter)?;
+                account.locked = alter.account_locked.unwrap_or(account.locked);
+                if alter.account_locked == Some(false) {
+                    account.terms.unlocked_ms = now_micros() / 1000;
+                }
+            }
+            match missing.is_empty() || alter.if_clause {
+                true => Ok(()),
+                false => Err(failed("ALTER USER", &missing, MISSING)),
+            }
+        };
+        self.instance.catalog.change_accounts(change).await?;
+        for name in missing {
+            self.note(Level::Note, 3162, format!("Authorization ID {name} does not exist."));
+        }
+        self.must_change &= !(only_password && names.contains(&own));
+        self.tell(generated)
+    }
+
+    /// `DROP USER`
+    pub(super) async fn drop_users(&mut self, if_exists: bool, users: &[ast::Account]) -> Result<()> {
+        self.state.access().check_server("CREATE USER")?;
+        self.drop_accounts("DROP USER", if_exists, self.all_named(users)).await
+    }
+
+    /// Accounts or roles go, and with them what refers to them.
+    pub(super) async fn drop_accounts(
+        &self,
+        operation: &'static str,
+        if_exists: bool,
+        names: Vec<AccountName>,
+    ) -> Result<()> {
+        let mandatory = self.state.mandatory_roles();
+        if let Some(role) = names.iter().find(|name| mandatory.contains(name)) {
+            return Err(super::roles::is_mandatory(role));
+        }
+        self.check_definers(operation, &names)?;
+        let mut missing = Vec::new();
+        let change = |accounts: &mut AccountSet| {
+            missing.clear();
+            for name in &names {
+                if accounts.remove(name).is_none() {
+                    missing.push(name.clone());
+                }
+            }
+            for account in accounts.iter_mut() {
+                if names.iter().any(|name| account.roles.contains_key(name)) {
+                    let account = Arc::make_mut(account);
+                    account.roles.retain(|role, _| !names.contains(role));
+                    account.default_roles.retain(|role| !names.contains(role));
+                }
+            }
+            match missing.is_empty() || if_exists {
+                true => Ok(()),
+                false => Err(failed(operation, &missing, MISSING)),
+            }
+        };
+        self.instance.catalog.change_accounts(change).await?;
+        for name in missing {
+            self.note(Level::Note, 3162, format!("Authorization ID {name} does not exist."));
+        }
+        Ok(())
+    }
+
+    /// Views answer by the rights of whoever they name: they cannot be used without the account.
+    fn check_definers(&self, operation: &'static str, names: &[AccountName]) -> Result<()> {
+        let schema = self.instance.catalog.snapshot();
+        let definers =
+            schema.all_tables().filter_map(|(_, table)| table.view.as_ref().map(|view| &view.definer));
+        let definers: Vec<_> = definers.map(|(user, host)| AccountName::new(user, host)).collect();
+        for name in names.iter().filter(|name| definers.contains(name)) {
+            if self.state.access().check_server("ALLOW_NONEXISTENT_DEFINER").is_err() {
+                let message = format!(
+                    "Operation {operation} failed for {name} as it is referenced as a definer account in a view."
+                );
+                return Err(Error::Mysql { code: 4006, state: "HY000", message });
+            }
+            let message = format!("User {name} is referenced as a definer account in a view.");
+            self.note(Level::Warning, 4005, message);
+        }
+        Ok(())
+    }
+
+    /// `RENAME USER`
+    pub(super) async fn rename_users(&mut self, pairs: &[(ast::Account, ast::Account)]) -> Result<()> {
+        self.state.access().check_server("CREATE USER")?;
+        let pairs: Vec<_> = pairs.iter().map(|(from, to)| (self.named(from), self.named(to))).collect();
+        check_lengths(&pairs.iter().map(|(_, to)| to.clone()).collect::<Vec<_>>())?;
+        self.check_definers("RENAME USER", &pairs.iter().map(|(from, _)| from.clone()).collect::<Vec<_>>())?;
+        let change = |accounts: &mut AccountSet| {
+            for (from, to) in &pairs {
+                if accounts.iter().any(|other| other.roles.contains_key(from)) {
+                    let message = "Renaming of a role identifier is forbidden".to_owned();
+                    return Err(Error::Mysql { code: 3532, state: "HY000", message });
+                }
+                let is_free = accounts.get(to).is_none();
+                let Some(account) = accounts.remove(from).filter(|_| is_free) else {
+                    return Err(failed("RENAME USER", std::slice::from_ref(from), ""));
+                };
+                let mut account = Account::clone(&account);
+                account.name = to.clone();
+                accounts.put(account);
+            }
+            Ok(())
+        };
+        self.instance.catalog.change_accounts(change).await
+    }
+
+    /// `SET PASSWORD`
+    pub(super) async fn set_password(&mut self, set: &SetPassword) -> Result<QueryResult> {
+        let access = self.state.access();
+        let name = set.user.as_ref().map_or_else(|| access.account.clone(), |user| self.named(user));
+        let is_own = name == access.account;
+        if !is_own && access.check_server("CREATE USER").is_err() {
+            return Err(access.denied_database("mysql"));
+        }
+        let option = AuthOption {
+            password: set.password.clone(),
+            random_password: set.password.is_none(),
+            replace: set.replace.clone(),
+            retain_current: set.retain_current,
+            ..AuthOption::default()
+        };
+        let mut generated = None;
+        let policy = self.password_policy();
+        let change = |accounts: &mut AccountSet| {
+            let account = accounts.get_mut(&name).ok_or_else(|| Error::Mysql {
+                code: 1133,
+                state: "42000",
+                message: "Can't find any matching row in the user table".to_owned(),
+            })?;
+            check_replaced(account, &option, is_own, policy)?;
+            generated = apply_auth(account, &option, false, policy)?;
+            Ok(())
+        };
+        self.instance.catalog.change_accounts(change).await?;
+        self.must_change &= !is_own;
+        self.tell(generated.into_iter().collect())
+    }
+
+    fn password_policy(&self) -> Policy {
+        let value = |name| self.state.value(None, name);
+        let number = |name| value(name).map_or(0, |value| value.as_u64());
+        Policy {
+            require_current: value("password_require_current").is_ok_and(|value| value.is_on()),
+            history: number("password_history"),
+            reuse_days: number("password_reuse_interval"),
+            length: number("generated_random_password_length") as usize,
+        }
+    }
+
+    /// The passwords that were made up, if any.
+    fn tell(&mut self, generated: Vec<Generated>) -> Result<QueryResult> {
+        if generated.is_empty() {
+            return Ok(QueryResult::Ok(self.ok()));
+        }
+        let text = || FieldType::varchar(255, Collation::DEFAULT);
+        let columns = [
+            ("user", text()),
+            ("host", text()),
+            ("generated password", text()),
+            ("auth_factor", FieldType::bigint()),
+        ];
+        let row = |made: Generated| {
+            vec![
+                Datum::String(made.name.user),
+                Datum::String(made.name.host),
+                Datum::String(made.password),
+                Datum::Int(1),
+            ]
+        };
+        let rows: Vec<_> = generated.into_iter().map(row).collect();
+        let types: Vec<(&str, &FieldType)> = columns.iter().map(|(title, ty)| (*title, ty)).collect();
+        let batch = rutile_executor::system_tables::batch(&types, &rows)?;
+        let columns = columns.iter().enumerate();
+        let columns = columns.map(|(id, (title, ty))| OutputColumn::computed(id, *title, ty.clone()));
+        let output =
+            Output::Rows { schema: Schema::new(columns.collect()), rows: Rows::Batches(vec![batch]) };
+        let ctx = self.statement_context(&Default::default(), false, Default::default());
+        Ok(self.answer(output, ctx))
+    }
+}
+
+/// An ALTER USER that says nothing but whom it is about.
+fn only_users(alter: &CreateUser) -> CreateUser {
+    CreateUser {
+        if_clause: alter.if_clause,
+        users: Vec::new(),
+        default_roles: None,
+        require: None,
+        limits: Vec::new(),
+        password_options: Vec::new(),
+        account_locked: None,
+        comment: None,
+        attribute: None,
+    }
+}
+
+/// `Authorization ID … does not exist.`
+fn unknown_id(name: &str) -> Error {
+    Error::Mysql { code: 3162, state: "HY000", message: format!("Authorization ID {name} does not exist.") }
+}
+
+/// Whether whoever changes a password has proven the present one as far as that is asked for.
+fn check_replaced(account: &Account, option: &AuthOption, is_own: bool, policy: Policy) -> Result<()> {
+    let error = |code, message: &str| Err(Error::Mysql { code, state: "HY000", message: message.to_owned() });
+    let changes = option.password.is_some() || option.random_password;
+    match &option.replace {
+        Some(_) if !is_own => {
+            error(3893, "Do not specify the current password while changing it for other users.")
+        }
+        Some(current) if !verify(&account.auth, current.as_bytes()) => {
+            error(3891, "Incorrect current password. Specify the correct password which has to be replaced.")
+        }
+        None if changes && is_own && account.terms.require_current.unwrap_or(policy.require_current) => {
+            error(3892, "Current password needs to be specified in the REPLACE clause in order to change it.")
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Gives an account another proof; the password, if it was made up.
+fn apply_auth(
+    account: &mut Account,
+    option: &AuthOption,
+    is_new: bool,
+    policy: Policy,
+) -> Result<Option<Generated>> {
+    if option.discard_old {
+        account.old_auth.clear();
+    }
+    if option.retain_current {
+        if account.auth.is_empty() {
+            let message =
+                format!("Empty password can not be retained as second password for user {}.", account.name);
+            return Err(Error::Mysql { code: 3878, state: "HY000", message });
+        }
+        account.old_auth.clone_from(&account.auth);
+    }
+    if let Some(plugin) = &option.plugin {
+        account.plugin = AuthPlugin::from_name(plugin)?;
+        account.auth.clear();
+        account.old_auth.clear();
+        // Who had a password must choose another one.
+        account.terms.expired |= !is_new;
+    }
+    let generated = option.random_password.then(|| random_password(policy.length));
+    if let Some(password) = generated.as_ref().or(option.password.as_ref()) {
+        check_past(account, password)?;
+        set_auth(account, hash_password(account.plugin, password.as_bytes()), policy);
+    }
+    if let Some(hash) = &option.hash {
+        if !hash.is_empty() && !is_hash(account.plugin, hash) {
+            let message = "The password hash doesn't have the expected format.".to_owned();
+            return Err(Error::Mysql { code: 1827, state: "HY000", message });
+        }
+        set_auth(account, hash.clone(), policy);
+    }
+    Ok(generated.map(|password| Generated { name: account.name.clone(), password }))
+}
+
+/// Refuses a password that the account had too recently.
+fn check_past(account: &Account, password: &str) -> Result<()> {
+    let is_known = |past: &PastPassword| verify(&past.auth, password.as_bytes());
+    match account.terms.past.iter().any(is_known) {
+        false => Ok(()),
+        true => Err(Error::Mysql {
+            code: 3638,
+            state: "HY000",
+            message: format!(
+                "Cannot use these credentials for '{}@{}' because they contradict the password history policy",
+                account.name.user, account.name.host
+            ),
+        }),
+    }
+}
+
+/// The proof, and what is remembered of it.
+fn set_auth(account: &mut Account, auth: Vec<u8>, policy: Policy) {
+    const DAY_MS: u64 = 86_400_000;
+    let now_ms = now_micros() / 1000;
+    account.auth = auth;
+    let terms = &mut account.terms;
+    terms.expired = false;
+    terms.changed_ms = now_ms;
+    if !account.auth.is_empty() {
+        terms.past.insert(0, PastPassword { auth: account.auth.clone(), at_ms: now_ms });
+    }
+    let history = terms.history.unwrap_or(policy.history);
+    let reuse_ms = terms.reuse_days.unwrap_or(policy.reuse_days).saturating_mul(DAY_MS);
+    let mut place = 0;
+    terms.past.retain(|past| {
+        place += 1;
+        place <= history || (now_ms.saturating_sub(past.at_ms) as u64) < reuse_ms
+    });
+}
+
+/// The conditions with what a statement says of them.
+fn changed_terms(mut terms: Terms, statement: &CreateUser) -> Result<Terms> {
+    if let Some(requirements) = &statement.require {
+        terms.tls = match requirements.as_slice() {
+            [] => Tls::None,
+            [Requirement::Ssl] => Tls::Ssl,
+            _ => return Err(Error::not_supported("REQUIRE of a client's certificate or of a cipher")),
+        };
+    }
+    for (limit, value) in &statement.limits {
+        match limit {
+            UserLimit::QueriesPerHour => terms.queries_per_hour = *value,
+            UserLimit::UpdatesPerHour => terms.updates_per_hour = *value,
+            UserLimit::ConnectionsPerHour => terms.connections_per_hour = *value,
+            UserLimit::Connections => terms.connections_max = *value,
+        }
+    }
+    let wrong =
+        |kind: &str, value: u64| Error::IncorrectValue { kind: kind.to_owned(), value: value.to_string() };
+    for option in &statement.password_options {
+        match *option {
+            PasswordOption::Expired => terms.expired = true,
+            PasswordOption::ExpireDays(days) => terms.lifetime_days = days,
+            PasswordOption::History(count) => terms.history = count,
+            PasswordOption::ReuseDays(days) => terms.reuse_days = days,
+            PasswordOption::RequireCurrent(required) => terms.require_current = required,
+            PasswordOption::FailedLogins(count) if count > 32_767 => {
+                return Err(wrong("FAILED_LOGIN_ATTEMPTS", count));
+            }
+            PasswordOption::FailedLogins(count) => terms.failed_logins = count,
+            PasswordOption::LockDays(Some(days)) if days > 32_767 => {
+                return Err(wrong("PASSWORD_LOCK_TIME", days));
+            }
+            PasswordOption::LockDays(days) => terms.lock_days = days.map_or(-1, |days| days as i64),
+        }
+    }
+    if let Some(comment) = &statement.comment {
+        let attribute = terms.attribute.get_or_insert_default();
+        attribute.insert("comment".to_owned(), comment.clone().into());
+    }
+    if let Some(text) = &statement.attribute {
+        let Ok(serde_json::Value::Object(new)) = serde_json::from_str(text) else {
+            let message = "The user attribute must be a valid JSON object".to_owned();
+            return Err(Error::Mysql { code: 3982, state: "HY000", message });
+        };
+        let attribute = terms.attribute.get_or_insert_default();
+        attribute.extend(new);
+        attribute.retain(|_, value| !value.is_null());
+    }
+    Ok(terms)
+}

@@ -1,0 +1,109 @@
+//! ADMIN CANCEL, PAUSE, RESUME and ALTER DDL JOBS; ADMIN CHECK TABLE and INDEX; BACKUP and RESTORE.
+
+use std::sync::Arc;
+
+use rutile_expr::types::{Collation, FieldType};
+
+use super::maintenance::check_indexes;
+use crate::ddl::job::control;
+use crate::session::{QueryResult, Session};
+use crate::{backup, show};
+use rutile_catalog::meta::task::Task;
+use rutile_catalog::model::TableKind;
+use rutile_error::{Error, Result};
+use rutile_executor::system_tables::{batch, s, u};
+use rutile_parser::ast::{Admin, Backup, BackupVerb, ObjectName};
+use rutile_planner::context::{Output, Rows, StatementContext};
+use rutile_planner::plan::schema::{OutputColumn, Schema};
+
+const NOTE_CHARS_MAX: usize = 500;
+
+impl Session {
+    /// Runs one of these statements.
+    pub(crate) async fn administer(
+        &mut self,
+        admin: &Admin,
+        ctx: &Arc<StatementContext>,
+    ) -> Result<QueryResult> {
+        match admin {
+            Admin::Jobs { verb, ids } => {
+                control::ask(*verb, ids, &self.instance.catalog).await?;
+                let columns = [
+                    ("JOB_ID", FieldType::bigint_unsigned()),
+                    ("RESULT", FieldType::varchar(64, Collation::DEFAULT)),
+                ];
+                let types: Vec<(&str, &FieldType)> = columns.iter().map(|(title, ty)| (*title, ty)).collect();
+                let rows: Vec<_> = ids.iter().map(|id| vec![u(*id), s("successful")]).collect();
+                let rows = Rows::Batches(vec![batch(&types, &rows)?]);
+                let column = |(id, (title, ty)): (usize, &(&str, FieldType))| {
+                    OutputColumn::computed(id, *title, ty.clone())
+                };
+                let schema = Schema::new(columns.iter().enumerate().map(column).collect());
+                Ok(self.answer(Output::Rows { schema, rows }, Arc::clone(ctx)))
+            }
+            Admin::Import { id, subject, done, total, end } => {
+                let short = |text: &String| text.chars().take(NOTE_CHARS_MAX).collect::<String>();
+                let (kind, subject, end) = ("import".to_owned(), short(subject), end.as_ref().map(short));
+                Task { id: *id, kind, subject, done: *done, total: *total, end, ..Task::default() }
+                    .note(&self.client)
+                    .await?;
+                Ok(QueryResult::Ok(self.ok()))
+            }
+            Admin::Check { tables, index } => {
+                for name in tables {
+                    self.check_sound(name, index.as_deref(), ctx).await?;
+                }
+                Ok(QueryResult::Ok(self.ok()))
+            }
+        }
+    }
+
+    /// BACKUP, RESTORE.
+    pub(crate) async fn backup(
+        &mut self,
+        statement: &Backup,
+        ctx: &Arc<StatementContext>,
+    ) -> Result<QueryResult> {
+        let begun = std::time::Instant::now();
+        let done = match &statement.verb {
+            BackupVerb::Take(kind) => backup::back_up(statement, *kind, ctx).await?,
+            BackupVerb::Restore { renamed, as_of } => {
+                let as_of = as_of.as_ref().map(|time| self.timestamp_of(time, ctx)).transpose()?;
+                backup::restore(statement, renamed.as_ref(), as_of, ctx, &self.instance.catalog).await?
+            }
+            BackupVerb::Stop => {
+                ctx.effects.add_affected(backup::log::stop(&self.client, &statement.url).await?.into());
+                return Ok(self.answer(Output::Done, Arc::clone(ctx)));
+            }
+        };
+        Ok(self.answer(show::tasks::done(&done, begun.elapsed())?, Arc::clone(ctx)))
+    }
+
+    /// Fails if an index says something else than the rows.
+    async fn check_sound(
+        &self,
+        name: &ObjectName,
+        index: Option<&str>,
+        ctx: &Arc<StatementContext>,
+    ) -> Result<()> {
+        let db = name.schema.as_deref().map_or_else(|| ctx.current_database(), Ok)?.to_owned();
+        let missing = || Error::NoSuchTable { db: db.clone(), table: name.name.clone() };
+        let table = ctx.schema.table(&db, &name.name).ok_or_else(missing)?;
+        if table.kind != TableKind::Base {
+            return Err(Error::WrongObject { name: format!("{db}.{}", table.name), expected: "BASE TABLE" });
+        }
+        if let Some(index) = index
+            && !table.index(index).is_some_and(|index| index.state.is_public())
+        {
+            return Err(Error::KeyDoesNotExist { key: index.to_owned(), table: table.name.clone() });
+        }
+        match check_indexes(&db, table, index, ctx).await?.into_iter().next() {
+            None => Ok(()),
+            Some((index, fault)) => {
+                let table = &table.name;
+                let message = format!("data inconsistency in table: {table}, index: {index}: {fault}");
+                Err(Error::Mysql { code: 8223, state: "HY000", message })
+            }
+        }
+    }
+}

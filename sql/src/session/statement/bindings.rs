@@ -1,0 +1,57 @@
+//! CREATE, DROP and SET BINDING. Global bindings are a part of the schema, so every server has them, and no plan outlives a change of them;
+//! a session's own ones go before them.
+
+use std::sync::Arc;
+
+use crate::instance::now_micros;
+use crate::session::Session;
+use rutile_catalog::model::binding::{Binding, Bindings, plain_digest};
+use rutile_error::{Error, Result};
+use rutile_parser::ast::{Bind, BindVerb};
+
+impl Session {
+    pub(crate) async fn bind(&mut self, bind: &Bind) -> Result<()> {
+        let options = self.settings().parse;
+        let database = self.database.clone().unwrap_or_default();
+        let asked = match (&bind.digest, &bind.original, &bind.verb) {
+            (_, _, BindVerb::Create) => None,
+            (Some(digest), ..) => {
+                let hash = hex::decode(digest).ok().and_then(|bytes| <[u8; 32]>::try_from(bytes).ok());
+                let message = || format!("'{digest}' is no digest: see SHOW BINDINGS");
+                Some((
+                    hash.ok_or_else(|| Error::Mysql { code: 1105, state: "HY000", message: message() })?,
+                    None,
+                ))
+            }
+            (_, original, _) => {
+                let original = original.as_deref().unwrap_or_default();
+                Some((plain_digest(original, options), Some(database.as_str())))
+            }
+        };
+        let created = match &bind.hinted {
+            Some(hinted) if bind.verb == BindVerb::Create => {
+                let now_ms = now_micros() / 1000;
+                Some(Binding::new(&database, bind.original.as_deref(), hinted, options, now_ms)?)
+            }
+            _ => None,
+        };
+        let change = |bindings: &mut Bindings| {
+            if let Some(binding) = &created {
+                bindings.put(binding.clone());
+            }
+            if let Some((digest, database)) = &asked {
+                let enabled = if let BindVerb::Enable(enabled) = bind.verb { Some(enabled) } else { None };
+                bindings.change(*database, digest, enabled);
+            }
+            Ok(())
+        };
+        if bind.global {
+            return self.instance.catalog.change_bindings(change).await;
+        }
+        let mut own = Bindings::clone(&self.state.bindings.read());
+        change(&mut own)?;
+        *self.state.bindings.write() = Arc::new(own);
+        self.prepared.forget_plans();
+        Ok(())
+    }
+}

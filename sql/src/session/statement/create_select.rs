@@ -1,0 +1,60 @@
+//! CREATE TABLE … SELECT: a table is made, filled by an INSERT of its session, and shown to all.
+
+use std::sync::Arc;
+
+use tokio_util::sync::CancellationToken;
+
+use crate::ddl::create_select;
+use crate::session::{QueryResult, Request, Session};
+use rutile_error::{Error, Result};
+use rutile_parser::ast::{CreateTable, Insert, InsertSource, Priority, Statement};
+
+impl Session {
+    /// Runs the statement; what fails leaves no table.
+    pub(crate) async fn create_table_select(
+        &mut self,
+        create: &CreateTable,
+        request: Request,
+        cancel: CancellationToken,
+    ) -> Result<QueryResult> {
+        let Some(select) = &create.select else {
+            return Err(Error::internal("no query behind CREATE TABLE"));
+        };
+        let statement = Statement::CreateTable(Box::new(create.clone()));
+        self.check_statement(&statement)?;
+        self.check_schema_change()?;
+        let ctx = self.statement_context(&request, false, cancel.clone());
+        self.check_locks_for_change(&statement, &ctx)?;
+        if create_select::exists(create, &ctx)? {
+            return Ok(QueryResult::Ok(self.ok()));
+        }
+        let query = Statement::Query(select.query.clone());
+        let plan = crate::session::planning::plan(&query, request.params.len(), &ctx)?;
+        self.check_plan(&plan)?;
+        let columns = &plan.schema().columns;
+        let catalog = Arc::clone(&self.instance.catalog);
+        let filling = create_select::begin(create, columns, &ctx, &catalog).await?;
+        self.note_temporary_change(&statement);
+        let insert = Insert {
+            replace: select.replace,
+            ignore: select.ignore,
+            priority: Priority::Normal,
+            table: create.name.clone(),
+            partitions: Vec::new(),
+            columns: columns.iter().map(|column| column.name.clone()).collect(),
+            has_columns: true,
+            source: InsertSource::Query(select.query.clone()),
+            row_alias: None,
+            on_duplicate: Vec::new(),
+        };
+        let mut filled =
+            Box::pin(self.run(Arc::new(Statement::Insert(Box::new(insert))), request, cancel)).await;
+        if !create.temporary
+            && let Err(error) = Box::pin(self.commit_open()).await
+        {
+            filled = Err(error);
+        }
+        Box::pin(create_select::end(filling, filled.is_ok(), &ctx, &catalog)).await?;
+        filled
+    }
+}

@@ -1,0 +1,238 @@
+//! CHECK, CHECKSUM, OPTIMIZE and REPAIR TABLE. As with ANALYZE TABLE the answer is a result set, also for what went wrong.
+//!
+//! CHECK TABLE reads a table by its rows and then by each index; all must show the same values. There is nothing to repair or to
+//! optimize that the stores do not see to themselves, but OPTIMIZE brings the statistics up to date.
+
+use std::sync::Arc;
+
+use arrow::record_batch::RecordBatch;
+use rutile_expr::array::datum_at;
+use rutile_expr::types::{Collation, Datum, FieldType};
+
+use super::analyze::{Messages, output};
+use crate::session::{QueryResult, Session, planning};
+use rutile_catalog::model::{IndexInfo, TableInfo, TableKind};
+use rutile_catalog::statistics::build::ShownBuckets;
+use rutile_error::{Error, Result};
+use rutile_executor::system_tables::{batch, s};
+use rutile_parser::ParseOptions;
+use rutile_parser::ast::{AlterTable, MaintenanceVerb, ObjectName, PartitionNames};
+use rutile_parser::parse_one;
+use rutile_planner::context::{Output, Rows, StatementContext};
+use rutile_planner::plan::schema::{OutputColumn, Schema};
+
+impl Session {
+    /// Runs one of these statements.
+    pub(crate) async fn maintain(
+        &mut self,
+        verb: MaintenanceVerb,
+        tables: &[ObjectName],
+        ctx: &Arc<StatementContext>,
+    ) -> Result<QueryResult> {
+        if verb == MaintenanceVerb::Checksum {
+            return self.checksums(tables, ctx).await;
+        }
+        let mut rows = Vec::new();
+        for name in tables {
+            let db = database_of(name, ctx)?;
+            let table = format!("{db}.{}", name.name);
+            let mut messages = Messages { rows: Vec::new(), table, op: verb.name() };
+            match ctx.schema.table(&db, &name.name).filter(|table| table.kind != TableKind::System) {
+                None => {
+                    messages.push("Error", format!("Table '{db}.{}' doesn't exist", name.name));
+                    messages.push("status", "Operation failed");
+                }
+                Some(view) if view.kind == TableKind::View && verb == MaintenanceVerb::Check => {
+                    match planning::check_view(&db, view, ctx) {
+                        Ok(()) => messages.push("status", "OK"),
+                        Err(error) => {
+                            messages.push("Error", error.to_string());
+                            messages.push("error", "Corrupt");
+                        }
+                    }
+                }
+                Some(view) if view.kind == TableKind::View => messages.refuse_view(),
+                Some(table) if verb == MaintenanceVerb::Optimize => {
+                    self.look_at(table, &ShownBuckets::new(), ctx).await?;
+                    messages.push("note", "Table does not support optimize, doing analyze instead");
+                    messages.push("status", "OK");
+                }
+                Some(table) if verb == MaintenanceVerb::Check => {
+                    check(&db, table, &mut messages, ctx).await?;
+                }
+                Some(_) => messages.push("note", "The storage engine for the table doesn't support repair"),
+            }
+            rows.append(&mut messages.rows);
+        }
+        Ok(self.answer(output(&rows)?, Arc::clone(ctx)))
+    }
+
+    /// `ALTER TABLE … ANALYZE | CHECK | OPTIMIZE | REPAIR PARTITION`: what is done to the partitions is done to the table.
+    pub(crate) async fn maintain_partitions(
+        &mut self,
+        alter: &AlterTable,
+        ctx: &Arc<StatementContext>,
+    ) -> Result<QueryResult> {
+        let (verb, names) = alter.maintains_partitions().ok_or_else(|| Error::internal("no such action"))?;
+        let db = database_of(&alter.table, ctx)?;
+        let missing = || Error::NoSuchTable { db: db.clone(), table: alter.table.name.clone() };
+        let table = Arc::clone(ctx.schema.table(&db, &alter.table.name).ok_or_else(missing)?);
+        let op = verb.map_or("analyze", MaintenanceVerb::name);
+        let mut messages = Messages { rows: Vec::new(), table: format!("{db}.{}", alter.table.name), op };
+        let is_known = |names: &PartitionNames| match names {
+            PartitionNames::All => true,
+            PartitionNames::These(names) => table.named_partitions(names).is_ok(),
+        };
+        if table.partitioning.is_none() {
+            messages.push("Error", "Partition management on a not partitioned table is not possible");
+            messages.push("status", "Operation failed");
+        } else if !is_known(names) {
+            messages.push("Error", format!("Error in list of partitions to {db}.{}", alter.table.name));
+            messages.push("status", "Operation failed");
+        } else if verb == Some(MaintenanceVerb::Check) {
+            check(&db, &table, &mut messages, ctx).await?;
+        } else {
+            if verb != Some(MaintenanceVerb::Repair) {
+                self.look_at(&table, &ShownBuckets::new(), ctx).await?;
+            }
+            if verb == Some(MaintenanceVerb::Optimize) {
+                let rebuilt = "Table does not support optimize on partitions. All partitions will be rebuilt and analyzed.";
+                messages.push("note", rebuilt);
+            }
+            messages.push("status", "OK");
+        }
+        Ok(self.answer(output(&messages.rows)?, Arc::clone(ctx)))
+    }
+
+    /// A number per table that depends on its rows and not on their order.
+    async fn checksums(&mut self, tables: &[ObjectName], ctx: &Arc<StatementContext>) -> Result<QueryResult> {
+        let mut rows = Vec::with_capacity(tables.len());
+        for name in tables {
+            let db = database_of(name, ctx)?;
+            let title = s(format!("{db}.{}", name.name));
+            let Some(table) = ctx.schema.table(&db, &name.name) else {
+                let error = Error::NoSuchTable { db, table: name.name.clone() };
+                ctx.eval.warnings.push(rutile_expr::context::Level::Error, error.code(), error.to_string());
+                rows.push(vec![title, Datum::Null]);
+                continue;
+            };
+            if table.kind == TableKind::View {
+                let name = format!("{db}.{}", name.name);
+                let error = Error::WrongObject { name, expected: "BASE TABLE" };
+                ctx.eval.warnings.push(rutile_expr::context::Level::Error, error.code(), error.to_string());
+                rows.push(vec![title, Datum::Null]);
+                continue;
+            }
+            let columns: Vec<usize> = table.public_columns().map(|(offset, _)| offset).collect();
+            let [_, sum] = read_by(&db, table, &columns, "", ctx).await?;
+            rows.push(vec![title, sum]);
+        }
+        let columns =
+            [("Table", FieldType::varchar(128, Collation::DEFAULT)), ("Checksum", FieldType::bigint())];
+        let types: Vec<(&str, &FieldType)> = columns.iter().map(|(title, ty)| (*title, ty)).collect();
+        let rows = Rows::Batches(vec![batch(&types, &rows)?]);
+        let column =
+            |(id, (title, ty)): (usize, &(&str, FieldType))| OutputColumn::computed(id, *title, ty.clone());
+        let schema = Schema::new(columns.iter().enumerate().map(column).collect());
+        Ok(self.answer(Output::Rows { schema, rows }, Arc::clone(ctx)))
+    }
+}
+
+fn database_of(name: &ObjectName, ctx: &StatementContext) -> Result<String> {
+    match &name.schema {
+        Some(schema) => Ok(schema.clone()),
+        None => Ok(ctx.current_database()?.to_owned()),
+    }
+}
+
+/// Looks whether all indexes say what the rows say.
+async fn check(
+    db: &str,
+    table: &TableInfo,
+    messages: &mut Messages,
+    ctx: &Arc<StatementContext>,
+) -> Result<()> {
+    let faults = check_indexes(db, table, None, ctx).await?;
+    for (index, fault) in &faults {
+        messages.push("Warning", format!("Index '{index}' {fault}"));
+    }
+    match faults.is_empty() {
+        true => messages.push("status", "OK"),
+        false => messages.push("error", "Corrupt"),
+    }
+    Ok(())
+}
+
+/// Compares what each index, or this one, says with what the rows say, as of one moment; gives the names of those that say something
+/// else, and what. The stores compute both. Indexes that queries cannot be made to read as a whole are left out: those with entries for
+/// elements of arrays.
+pub(crate) async fn check_indexes(
+    db: &str,
+    table: &TableInfo,
+    only: Option<&str>,
+    ctx: &Arc<StatementContext>,
+) -> Result<Vec<(String, String)>> {
+    let mut faults = Vec::new();
+    let is_read = |index: &&Arc<IndexInfo>| {
+        index.state.is_public()
+            && !index.primary
+            && !index.invisible
+            && !index.is_multi_valued()
+            && only.is_none_or(|only| index.name.eq_ignore_ascii_case(only))
+    };
+    let key = table.primary().into_iter().flat_map(|primary| &primary.columns);
+    let key: Vec<usize> = key.filter(|part| part.prefix.is_none()).map(|part| part.offset).collect();
+    for index in table.indexes.iter().filter(is_read) {
+        // Which row an entry is of.
+        let mut columns: Vec<usize> = index.columns.iter().map(|column| column.offset).collect();
+        columns.extend(key.iter().filter(|offset| !index.columns.iter().any(|part| part.offset == **offset)));
+        let by_rows = read_by(db, table, &columns, "USE INDEX ()", ctx).await?;
+        let hint = format!("FORCE INDEX ({})", quoted(&index.name));
+        let by_index = read_by(db, table, &columns, &hint, ctx).await?;
+        if by_rows[0] != by_index[0] {
+            let counts = [&by_index[0], &by_rows[0]].map(|count| count.as_u64().unwrap_or_default());
+            let fault = format!("contains {} entries, should be {}.", counts[0], counts[1]);
+            faults.push((index.name.clone(), fault));
+        } else if by_rows != by_index {
+            faults.push((index.name.clone(), "has other values than the rows.".to_owned()));
+        }
+    }
+    Ok(faults)
+}
+
+/// The number of rows, and the sum of what some of their columns are.
+async fn read_by(
+    db: &str,
+    table: &TableInfo,
+    columns: &[usize],
+    hint: &str,
+    ctx: &Arc<StatementContext>,
+) -> Result<[Datum; 2]> {
+    let value = |offset: &usize| match &table.columns[*offset] {
+        column if column.hidden => format!("QUOTE({})", column.label()),
+        column => format!("QUOTE({})", quoted(&column.name)),
+    };
+    let values: Vec<String> = columns.iter().map(value).collect();
+    let text = format!(
+        "SELECT COUNT(*), CAST(COALESCE(SUM(CRC32(CONCAT_WS(',', {}))), 0) % 4294967296 AS SIGNED) FROM {}.{} {hint}",
+        values.join(", "),
+        quoted(db),
+        quoted(&table.name),
+    );
+    let parsed = parse_one(text.as_bytes(), ParseOptions::default())?;
+    let plan = planning::plan(&parsed.statement, 0, ctx)?;
+    let Output::Rows { schema, rows } = rutile_executor::execute(&plan, ctx).await? else {
+        return Err(Error::internal("a query without rows"));
+    };
+    let (batches, _held) = rows.collect(&ctx.memory).await?;
+    let batch: &RecordBatch = batches
+        .iter()
+        .find(|batch| batch.num_rows() > 0)
+        .ok_or_else(|| Error::internal("an aggregate without a row"))?;
+    Ok([0, 1].map(|place| datum_at(batch.column(place), &schema.columns[place].ty, 0)))
+}
+
+/// A name as it is written in a statement.
+fn quoted(name: &str) -> String {
+    format!("`{}`", name.replace('`', "``"))
+}

@@ -1,0 +1,464 @@
+//! SET: system and user variables, NAMES, CHARACTER SET, TRANSACTION.
+
+use std::sync::Arc;
+
+use rutile_expr::SqlMode;
+use rutile_expr::context::{Level, Warning};
+use rutile_expr::types::Decimal;
+use rutile_expr::types::{Charset, Collation, Datum, FieldType};
+
+use crate::session::{Session, StateChange};
+use crate::variables::definitions::{Kind, Scopes, Variable};
+use crate::variables::{
+    SessionVariables, Value, check_client_charset, coerce, compiled_default, lookup, value_in,
+};
+use rutile_error::{Error, Result};
+use rutile_parser::ast;
+use rutile_parser::ast::SetVar;
+use rutile_parser::ast::{Expr, Literal, SetItem, SetTransaction, VarScope};
+use rutile_parser::grammar::warnings;
+use rutile_planner::binder::{BindContext, bind_constant};
+use rutile_planner::context::{Isolation, Output, StatementContext};
+
+/// What SET NAMES sets.
+pub(crate) fn set_names(variables: &mut SessionVariables, collation: Collation) {
+    let charset = collation.charset().name();
+    variables.set([
+        ("character_set_client", Value::text(charset)),
+        ("character_set_connection", Value::text(charset)),
+        ("character_set_results", Value::text(charset)),
+        ("collation_connection", Value::text(collation.name())),
+    ]);
+}
+
+/// One assignment, ready to be made.
+enum Change {
+    User(String, Datum, FieldType),
+    Session(Vec<(&'static str, Value)>),
+    Global(&'static str, Value),
+}
+
+impl Session {
+    /// Runs SET: all values are computed and checked before the first is assigned.
+    pub(crate) async fn set(&mut self, items: &[SetItem], ctx: &Arc<StatementContext>) -> Result<()> {
+        let mut changes = Vec::with_capacity(items.len());
+        for item in items {
+            changes.push(match item {
+                SetItem::User { name, value } => {
+                    let (datum, field_type) = self.value(value, ctx).await?;
+                    Change::User(name.clone(), datum, field_type)
+                }
+                SetItem::System { scope, name, value } => {
+                    lookup(name)?;
+                    let value = match value {
+                        // `SET sql_mode = ansi`, `SET character_set_results = binary`: a bare word is its own text.
+                        Some(Expr::Column(word)) if word.table.is_none() => {
+                            Some(Datum::from(word.name.as_str()))
+                        }
+                        Some(expr) => Some(self.value(expr, ctx).await?.0),
+                        None => None,
+                    };
+                    self.system_change(*scope, name, value)?
+                }
+                SetItem::Names { charset, collate } => names_change(charset.as_deref(), collate.as_deref())?,
+                SetItem::CharacterSet(charset) => self.character_set_change(charset.as_deref())?,
+            });
+        }
+        for change in changes {
+            match change {
+                Change::User(name, datum, field_type) => self.user_vars.set(&name, datum, field_type),
+                Change::Global(name, value) => self.set_global(name, value)?,
+                Change::Session(values) => self.assign(values).await?,
+            }
+        }
+        Ok(())
+    }
+
+    async fn assign(&mut self, values: Vec<(&'static str, Value)>) -> Result<()> {
+        let before = self.settings();
+        let tracked = before.track_variables.clone();
+        for (name, value) in &values {
+            let is_tracked = &*tracked == "*" || tracked.split(',').any(|other| other.trim() == *name);
+            if is_tracked {
+                self.state_changes.push(StateChange::Variable { name, value: value.show() });
+            }
+            if matches!(*name, "last_insert_id" | "identity") {
+                self.state.last_insert_id.store(value.as_u64(), std::sync::atomic::Ordering::Relaxed);
+            }
+        }
+        self.state.variables.write().set(values);
+        // Turning autocommit on ends the transaction that its absence held open.
+        if !before.autocommit && self.settings().autocommit {
+            self.commit_open().await?;
+        }
+        Ok(())
+    }
+
+    fn system_change(&self, scope: Option<VarScope>, name: &str, value: Option<Datum>) -> Result<Change> {
+        let variable = lookup(name)?;
+        if variable.read_only {
+            return Err(Error::IncorrectVariableScope { name: variable.name.to_owned(), scope: "read only" });
+        }
+        let global = matches!(scope, Some(VarScope::Global | VarScope::Persist | VarScope::PersistOnly));
+        match (global, variable.scopes) {
+            (true, Scopes::Session) => return Err(Error::SessionVariable { name: variable.name.to_owned() }),
+            (false, Scopes::Global) => return Err(Error::GlobalVariable { name: variable.name.to_owned() }),
+            _ => {}
+        }
+        if global {
+            self.state.access().check_server("SUPER or SYSTEM_VARIABLES_ADMIN")?;
+        } else if crate::session::authorization::RESTRICTED_VARIABLES.contains(&variable.name) {
+            let one_of = "SUPER, SYSTEM_VARIABLES_ADMIN or SESSION_VARIABLES_ADMIN";
+            self.state.access().check_server(one_of)?;
+        }
+        if matches!(scope, Some(VarScope::Persist | VarScope::PersistOnly)) {
+            return Err(Error::not_supported("SET PERSIST"));
+        }
+        if let Some(datum) = &value {
+            self.note_assignment(variable, datum);
+        }
+        let value = match value {
+            Some(datum) => self.variable_value(variable, global, &datum)?,
+            None if global => compiled_default(variable),
+            None => self.state.variables.read().default_value(variable, &self.instance.globals()),
+        };
+        match global {
+            true => Ok(Change::Global(canonical(variable.name), value)),
+            false => Ok(Change::Session(with_dependents(variable.name, value))),
+        }
+    }
+
+    /// Warns of values and variables that go out of use.
+    fn note_assignment(&self, variable: &'static Variable, value: &Datum) {
+        let warn = |code, message: String| self.warnings.push(Level::Warning, code, message);
+        let word = value.as_str().unwrap_or_default().to_ascii_lowercase();
+        let said = match variable.kind {
+            Kind::Charset | Kind::CharsetOrNull => warnings::of_charset(&word),
+            Kind::Collation => warnings::of_collation(&word),
+            _ => None,
+        };
+        if let Some(Warning { code, message, .. }) = said {
+            warn(code, message);
+        }
+        match variable.name {
+            "sql_mode" => {
+                let mode = SqlMode::parse(&word).unwrap_or_default();
+                let companions = SqlMode(
+                    SqlMode::NO_ZERO_DATE.0
+                        | SqlMode::NO_ZERO_IN_DATE.0
+                        | SqlMode::ERROR_FOR_DIVISION_BY_ZERO.0,
+                );
+                let expected = if mode.is_strict() { companions.0 } else { 0 };
+                if mode.0 & companions.0 != expected {
+                    warn(3135, "'NO_ZERO_DATE', 'NO_ZERO_IN_DATE' and 'ERROR_FOR_DIVISION_BY_ZERO' sql modes should be used with strict mode. They will be merged with strict mode in a future release.".to_owned());
+                }
+                if mode.contains(SqlMode::PAD_CHAR_TO_FULL_LENGTH) {
+                    warn(3090, "Changing sql mode 'PAD_CHAR_TO_FULL_LENGTH' is deprecated. It will be removed in a future release.".to_owned());
+                }
+            }
+            name @ ("character_set_database" | "collation_database" | "default_collation_for_utf8mb4") => {
+                warn(
+                    1681,
+                    format!(
+                        "Updating '{name}' is deprecated. It will be made read-only in a future release."
+                    ),
+                );
+            }
+            "max_length_for_sort_data" => {
+                warn(
+                    1287,
+                    "'@@max_length_for_sort_data' is deprecated and will be removed in a future release."
+                        .to_owned(),
+                );
+            }
+            name @ "explicit_defaults_for_timestamp" if matches!(value, Datum::Int(0)) || word == "off" => {
+                warn(1287, format!("'{name}' is deprecated and will be removed in a future release."));
+            }
+            _ => {}
+        }
+    }
+
+    pub(crate) fn variable_value(
+        &self,
+        variable: &'static Variable,
+        global: bool,
+        datum: &Datum,
+    ) -> Result<Value> {
+        let current = match global {
+            true => value_in(&self.instance.globals(), variable),
+            false => self.state.variables.read().get(variable),
+        };
+        let mut cut = false;
+        let value = coerce(variable, &current, datum, &mut cut)?;
+        if cut {
+            let shown = match datum {
+                Datum::Int(number) => number.to_string(),
+                Datum::UInt(number) => number.to_string(),
+                other => format!("{other:?}"),
+            };
+            let message = format!("Truncated incorrect {} value: '{shown}'", variable.name);
+            self.warnings.push(Level::Warning, 1292, message);
+        }
+        Ok(value)
+    }
+
+    fn character_set_change(&self, charset: Option<&str>) -> Result<Change> {
+        let charset = charset.map_or(Ok(Charset::Utf8mb4), Charset::from_name)?;
+        check_client_charset(charset)?;
+        let variables = self.state.variables.read();
+        Ok(Change::Session(vec![
+            ("character_set_client", Value::text(charset.name())),
+            ("character_set_results", Value::text(charset.name())),
+            ("character_set_connection", variables.get_known("character_set_database")),
+            ("collation_connection", variables.get_known("collation_database")),
+        ]))
+    }
+
+    /// `SET [GLOBAL | SESSION] TRANSACTION …`
+    pub(crate) fn set_transaction(&mut self, statement: &SetTransaction) -> Result<()> {
+        let mut values = Vec::new();
+        if let Some(isolation) = statement.isolation {
+            values.extend(with_dependents("transaction_isolation", Value::text(isolation.name())));
+        }
+        if let Some(read_only) = statement.read_only {
+            values.extend(with_dependents("transaction_read_only", Value::Bool(read_only)));
+        }
+        match statement.scope {
+            None => {
+                if self.open.as_ref().is_some_and(|open| open.is_begun()) {
+                    return Err(Error::TransactionInProgress);
+                }
+                self.next_transaction = (statement.isolation.map(isolation_of), statement.read_only);
+            }
+            Some(VarScope::Session) => self.state.variables.write().set(values),
+            Some(VarScope::Global) => {
+                self.state.access().check_server("SUPER or SYSTEM_VARIABLES_ADMIN")?;
+                values.into_iter().for_each(|(name, value)| self.instance.set_global(name, value));
+            }
+            Some(VarScope::Persist | VarScope::PersistOnly) => {
+                return Err(Error::not_supported("SET PERSIST TRANSACTION"));
+            }
+        }
+        Ok(())
+    }
+
+    /// The value of an expression, which may look into tables with a subquery.
+    async fn value(&self, expr: &Expr, ctx: &Arc<StatementContext>) -> Result<(Datum, FieldType)> {
+        let mut asks = |part: &Expr| {
+            matches!(
+                part,
+                Expr::Subquery(_) | Expr::Exists(_) | Expr::InSubquery { .. } | Expr::Quantified { .. }
+            )
+        };
+        if !expr.any(&mut asks) {
+            return self.constant(expr, ctx);
+        }
+        let item = ast::SelectItem::Expr { expr: expr.clone(), alias: None, title: String::new() };
+        let select = ast::Select { items: vec![item], ..ast::Select::default() };
+        let query = ast::Query::plain(ast::SetExpr::Select(Box::new(select)));
+        let plan = crate::session::planning::plan(&ast::Statement::Query(Box::new(query)), 0, ctx)?;
+        self.check_plan(&plan)?;
+        let Output::Rows { schema, rows } = rutile_executor::execute(&plan, ctx).await? else {
+            return Err(Error::internal("a query without rows"));
+        };
+        let ty = schema.columns[0].ty.clone();
+        let (batches, _held) = rows.collect(&ctx.memory).await?;
+        let row = batches.iter().find(|batch| batch.num_rows() > 0);
+        let datum = row.map_or(Datum::Null, |row| rutile_expr::array::datum_at(row.column(0), &ty, 0));
+        Ok((datum, ty))
+    }
+
+    /// The value of an expression that sees no table.
+    pub(crate) fn constant(&self, expr: &Expr, ctx: &StatementContext) -> Result<(Datum, FieldType)> {
+        if let Expr::Literal(literal) = expr
+            && let Some(simple) = simple_literal(literal, ctx.eval.connection_collation)
+        {
+            return Ok(simple);
+        }
+        let bound = bind_constant(expr, BindContext { statement: ctx, param_types: &[] })?;
+        Ok((bound.eval_scalar(&ctx.eval)?, bound.field_type().clone()))
+    }
+}
+
+/// Literals that need no binder; what clients send when they connect is nearly always one.
+fn simple_literal(literal: &Literal, collation: Collation) -> Option<(Datum, FieldType)> {
+    match literal {
+        Literal::Null => Some((Datum::Null, FieldType::null())),
+        Literal::Bool(value) => Some((Datum::bool(*value), FieldType::bigint())),
+        Literal::Int(value) => Some(match i64::try_from(*value) {
+            Ok(value) => (Datum::Int(value), FieldType::bigint()),
+            Err(_) => (Datum::UInt(*value), FieldType::bigint_unsigned()),
+        }),
+        Literal::Str { value, charset: None } => {
+            let text = std::str::from_utf8(value).ok()?;
+            Some((Datum::from(text), FieldType::varchar(text.chars().count() as u32, collation)))
+        }
+        _ => None,
+    }
+}
+
+/// Old names of variables that are one with a new one.
+fn canonical(name: &'static str) -> &'static str {
+    match name {
+        "tx_isolation" => "transaction_isolation",
+        "tx_read_only" => "transaction_read_only",
+        _ => name,
+    }
+}
+
+/// A variable with those that change together with it.
+fn with_dependents(name: &'static str, value: Value) -> Vec<(&'static str, Value)> {
+    let collation_of = |value: &Value| Charset::from_name(value.as_str()).map(Charset::default_collation);
+    let charset_of = |value: &Value| Collation::from_name(value.as_str()).map(Collation::charset);
+    let mut values = vec![(name, value.clone())];
+    match name {
+        "transaction_isolation" => values.push(("tx_isolation", value)),
+        "tx_isolation" => values.push(("transaction_isolation", value)),
+        "transaction_read_only" => values.push(("tx_read_only", value)),
+        "tx_read_only" => values.push(("transaction_read_only", value)),
+        "character_set_connection" => {
+            values.extend(collation_of(&value).map(|c| ("collation_connection", Value::text(c.name()))));
+        }
+        "collation_connection" => {
+            values.extend(charset_of(&value).map(|c| ("character_set_connection", Value::text(c.name()))));
+        }
+        "character_set_server" => {
+            values.extend(collation_of(&value).map(|c| ("collation_server", Value::text(c.name()))));
+        }
+        "collation_server" => {
+            values.extend(charset_of(&value).map(|c| ("character_set_server", Value::text(c.name()))));
+        }
+        _ => {}
+    }
+    values
+}
+
+fn names_change(charset: Option<&str>, collate: Option<&str>) -> Result<Change> {
+    let charset = charset.map_or(Ok(Charset::Utf8mb4), Charset::from_name)?;
+    let collation = match collate {
+        None => charset.default_collation(),
+        Some(name) => {
+            let collation = Collation::from_name(name)?;
+            if collation.charset() != charset {
+                let charset = charset.name().to_owned();
+                return Err(Error::CollationCharsetMismatch {
+                    collation: collation.name().to_owned(),
+                    charset,
+                });
+            }
+            collation
+        }
+    };
+    check_client_charset(charset)?;
+    Ok(Change::Session(vec![
+        ("character_set_client", Value::text(charset.name())),
+        ("character_set_connection", Value::text(charset.name())),
+        ("character_set_results", Value::text(charset.name())),
+        ("collation_connection", Value::text(collation.name())),
+    ]))
+}
+
+/// What a level means here. Nobody reads what is not committed.
+pub(crate) fn isolation_of(isolation: ast::Isolation) -> Isolation {
+    match isolation {
+        ast::Isolation::ReadUncommitted | ast::Isolation::ReadCommitted => Isolation::ReadCommitted,
+        ast::Isolation::RepeatableRead => Isolation::RepeatableRead,
+        ast::Isolation::Serializable => Isolation::Serializable,
+    }
+}
+
+/// Those that a hint may set.
+const HINTABLE: &[&str] = &[
+    "auto_increment_increment",
+    "auto_increment_offset",
+    "big_tables",
+    "bulk_insert_buffer_size",
+    "cte_max_recursion_depth",
+    "default_table_encryption",
+    "default_tmp_storage_engine",
+    "div_precision_increment",
+    "end_markers_in_json",
+    "eq_range_index_dive_limit",
+    "foreign_key_checks",
+    "group_concat_max_len",
+    "insert_id",
+    "internal_tmp_mem_storage_engine",
+    "join_buffer_size",
+    "lock_wait_timeout",
+    "max_error_count",
+    "max_execution_time",
+    "max_heap_table_size",
+    "max_join_size",
+    "max_length_for_sort_data",
+    "max_seeks_for_key",
+    "max_sort_length",
+    "optimizer_prune_level",
+    "optimizer_search_depth",
+    "optimizer_switch",
+    "range_alloc_block_size",
+    "range_optimizer_max_mem_size",
+    "read_buffer_size",
+    "read_rnd_buffer_size",
+    "select_into_buffer_size",
+    "sort_buffer_size",
+    "sql_auto_is_null",
+    "sql_big_selects",
+    "sql_buffer_result",
+    "sql_mode",
+    "sql_require_primary_key",
+    "sql_safe_updates",
+    "sql_select_limit",
+    "time_zone",
+    "timestamp",
+    "tmp_table_size",
+    "unique_checks",
+    "updatable_views_with_limit",
+    "use_secondary_engine",
+    "windowing_use_high_precision",
+];
+
+impl Session {
+    /// Sets them until [`Session::forget_hinted`]. What cannot be set is a warning.
+    pub(crate) fn take_hinted(&mut self, set_vars: &[SetVar]) {
+        let mut values = Vec::with_capacity(set_vars.len());
+        for SetVar { name, value } in set_vars {
+            let variable = match lookup(name) {
+                Ok(variable) => variable,
+                Err(_) => {
+                    let message = format!("Unresolved name '{name}' for SET_VAR hint");
+                    self.warnings.push(Level::Warning, 3128, message);
+                    continue;
+                }
+            };
+            // Our own may be set so, too.
+            if !HINTABLE.contains(&variable.name) && !variable.name.starts_with("rutile_") {
+                let message = format!("Variable '{}' cannot be set using SET_VAR hint.", variable.name);
+                self.warnings.push(Level::Warning, 3637, message);
+                continue;
+            }
+            let value = match value {
+                Literal::Int(number) => i64::try_from(*number).map_or(Datum::UInt(*number), Datum::Int),
+                Literal::Decimal(text) => Decimal::parse(text).map_or(Datum::Null, Datum::Decimal),
+                Literal::Float(text) => text.parse().map_or(Datum::Null, Datum::Double),
+                Literal::Str { value, .. } => Datum::from(String::from_utf8_lossy(value).into_owned()),
+                _ => Datum::Null,
+            };
+            match self.variable_value(variable, false, &value) {
+                Ok(value) => values.push((variable.name, value)),
+                Err(error) => self.warnings.push(Level::Warning, error.code(), error.to_string()),
+            }
+        }
+        if !values.is_empty() {
+            let mut variables = self.state.variables.write();
+            self.before_hints.get_or_insert_with(|| Box::new(variables.clone()));
+            variables.set(values);
+        }
+    }
+
+    /// The statement has ended.
+    pub(crate) fn forget_hinted(&mut self) {
+        if let Some(before) = self.before_hints.take() {
+            *self.state.variables.write() = *before;
+        }
+    }
+}

@@ -1,0 +1,266 @@
+//! LOCK TABLES and FLUSH TABLES WITH READ LOCK: what the session may do while it holds them.
+
+use std::sync::Arc;
+
+use crate::ddl::table_locks::{self, Wanted};
+use crate::session::Session;
+use rutile_catalog::model::{Access, InfoSchema, LockHolder, TableInfo, TableKind};
+use rutile_error::{Error, Result};
+use rutile_parser::ast::{AlterAction, FlushWhat, Ident, ObjectName, Statement, TableLock};
+use rutile_planner::context::StatementContext;
+use rutile_planner::plan::{Plan, TableAction};
+
+/// The tables that a session has locked.
+pub struct LockedTables {
+    holder: LockHolder,
+    which: Which,
+}
+
+enum Which {
+    /// FLUSH TABLES WITH READ LOCK.
+    All,
+    /// By database and name, in lower case.
+    Named(Vec<Named>),
+}
+
+struct Named {
+    database: String,
+    table: String,
+    writable: bool,
+}
+
+impl LockedTables {
+    /// Whether a statement may change a table, or read it.
+    fn check(&self, database: &str, table: &str, changes: bool) -> Result<()> {
+        let Which::Named(tables) = &self.which else {
+            return if changes { Err(conflicting_lock()) } else { Ok(()) };
+        };
+        let (lower_database, lower_table) = (database.to_lowercase(), table.to_lowercase());
+        let found = || tables.iter().filter(|own| own.database == lower_database && own.table == lower_table);
+        if found().next().is_none() {
+            let message = format!("Table '{table}' was not locked with LOCK TABLES");
+            return Err(Error::Mysql { code: 1100, state: "HY000", message });
+        }
+        if changes && !found().any(|own| own.writable) {
+            let message = format!("Table '{table}' was locked with a READ lock and can't be updated");
+            return Err(Error::Mysql { code: 1099, state: "HY000", message });
+        }
+        Ok(())
+    }
+}
+
+fn conflicting_lock() -> Error {
+    let message = "Can't execute the query because you have a conflicting read lock".into();
+    Error::Mysql { code: 1223, state: "HY000", message }
+}
+
+impl Session {
+    /// Who the session is to the tables it has locked.
+    pub(crate) fn lock_holder(&self) -> Option<LockHolder> {
+        self.locked.as_ref().map(|locked| locked.holder)
+    }
+
+    /// `LOCK TABLES …`, in place of what was locked before.
+    pub(crate) async fn lock_tables(
+        &mut self,
+        tables: &[(ObjectName, Option<Ident>, TableLock)],
+        ctx: &Arc<StatementContext>,
+    ) -> Result<()> {
+        self.unlock_tables().await?;
+        let mut named = Vec::with_capacity(tables.len());
+        for (name, _, lock) in tables {
+            let database = name.schema.as_deref().map_or_else(|| ctx.current_database(), Ok)?;
+            if ctx.schema.temporary(database, &name.name).is_none() {
+                let (database, table) = (database.to_lowercase(), name.name.to_lowercase());
+                named.push(Named { database, table, writable: *lock == TableLock::Write });
+            }
+        }
+        add_tables_of_views(&mut named, &ctx.schema);
+        let find = |schema: &InfoSchema| find_named(&named, schema);
+        let holder = self.instance.catalog.new_lock_holder();
+        table_locks::lock(holder, ctx, &self.instance.catalog, find).await?;
+        self.locked = Some(LockedTables { holder, which: Which::Named(named) });
+        Ok(())
+    }
+
+    /// `FLUSH TABLES [names] WITH READ LOCK`; there is nothing else to flush.
+    pub(crate) async fn flush(&mut self, statement: &Statement, ctx: &Arc<StatementContext>) -> Result<()> {
+        let Statement::Flush { what, .. } = statement else { return Ok(()) };
+        if what.contains(&FlushWhat::Privileges) {
+            self.adopt_accounts().await?;
+        }
+        let is_log = |what: &FlushWhat| matches!(what, FlushWhat::Other(text) if text == "LOGS" || text == "SLOW LOGS");
+        if what.iter().any(is_log) {
+            self.reopen_slow_log().await?;
+        }
+        for what in what {
+            let FlushWhat::Tables { names, read_lock: true } = what else { continue };
+            if !names.is_empty() {
+                let tables: Vec<_> = names.iter().map(|name| (name.clone(), None, TableLock::Read)).collect();
+                return self.lock_tables(&tables, ctx).await;
+            }
+            self.unlock_tables().await?;
+            let holder = self.instance.catalog.new_lock_holder();
+            table_locks::lock(holder, ctx, &self.instance.catalog, |schema| Ok(find_all(schema))).await?;
+            self.locked = Some(LockedTables { holder, which: Which::All });
+        }
+        Ok(())
+    }
+
+    /// `UNLOCK TABLES`, and whatever does the same.
+    pub(crate) async fn unlock_tables(&mut self) -> Result<()> {
+        match self.locked.take() {
+            Some(locked) => table_locks::unlock(locked.holder, &self.instance.catalog).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Tables were dropped: with the last locked one LOCK TABLES ends.
+    pub(crate) async fn forget_locked_tables(&mut self, dropped: &[ObjectName]) -> Result<()> {
+        let Some(LockedTables { which: Which::Named(tables), .. }) = &mut self.locked else { return Ok(()) };
+        let current = self.database.as_deref().unwrap_or_default().to_lowercase();
+        for name in dropped {
+            let database = name.schema.as_deref().map_or_else(|| current.clone(), str::to_lowercase);
+            let table = name.name.to_lowercase();
+            tables.retain(|own| own.database != database || own.table != table);
+        }
+        if tables.is_empty() { self.unlock_tables().await } else { Ok(()) }
+    }
+
+    /// Tables that are locked have other names now.
+    pub(crate) fn rename_locked_tables(&mut self, statement: &Statement) {
+        let Some(LockedTables { which: Which::Named(tables), .. }) = &mut self.locked else { return };
+        let pairs: Vec<(&ObjectName, &ObjectName)> = match statement {
+            Statement::RenameTable(pairs) => pairs.iter().map(|(from, to)| (from, to)).collect(),
+            Statement::AlterTable(alter) => {
+                let new = alter.actions.iter().filter_map(|action| match action {
+                    AlterAction::RenameTable(to) => Some((&alter.table, to)),
+                    _ => None,
+                });
+                new.collect()
+            }
+            _ => return,
+        };
+        let current = self.database.as_deref().unwrap_or_default();
+        let full = |name: &ObjectName| {
+            (name.schema.as_deref().unwrap_or(current).to_lowercase(), name.name.to_lowercase())
+        };
+        for (from, to) in pairs {
+            let (from, to) = (full(from), full(to));
+            for own in tables.iter_mut().filter(|own| own.database == from.0 && own.table == from.1) {
+                (own.database, own.table) = to.clone();
+            }
+        }
+    }
+
+    /// Whether LOCK TABLES is in force.
+    pub(crate) fn has_named_tables_locked(&self) -> bool {
+        matches!(self.locked, Some(LockedTables { which: Which::Named(_), .. }))
+    }
+
+    /// A transaction begins: that ends LOCK TABLES.
+    pub(crate) async fn unlock_named_tables(&mut self) -> Result<()> {
+        if self.has_named_tables_locked() { self.unlock_tables().await } else { Ok(()) }
+    }
+
+    /// Whether the locks allow what a plan does.
+    pub(crate) fn check_locks(&self, plan: &Plan) -> Result<()> {
+        let Some(locked) = &self.locked else { return Ok(()) };
+        let shared = |table: &TableInfo| table.kind == TableKind::Base && !table.id.is_temporary();
+        for used in plan.uses.iter().filter(|used| shared(&used.table)) {
+            locked.check(&used.db, &used.table.name, used.action != TableAction::Select)?;
+        }
+        Ok(())
+    }
+
+    /// Whether the locks allow rows to be loaded into a table.
+    pub(crate) fn check_lock(&self, database: &str, table: &TableInfo) -> Result<()> {
+        match &self.locked {
+            Some(locked) if !table.id.is_temporary() => locked.check(database, &table.name, true),
+            _ => Ok(()),
+        }
+    }
+
+    /// Whether the locks allow a change of the schema.
+    pub(crate) fn check_locks_for_change(&self, statement: &Statement, ctx: &StatementContext) -> Result<()> {
+        let Some(locked) = &self.locked else { return Ok(()) };
+        let names: Vec<&ObjectName> = match statement {
+            Statement::CreateTable(create) if create.temporary => return Ok(()),
+            Statement::DropTable(drop) if drop.temporary => return Ok(()),
+            Statement::CreateTable(create) => vec![&create.name],
+            Statement::DropTable(drop) => drop.names.iter().collect(),
+            Statement::AlterTable(alter) => vec![&alter.table],
+            Statement::TruncateTable(name) => vec![name],
+            // What an earlier pair has named is locked under its old name.
+            Statement::RenameTable(pairs) => {
+                let is_new = |at: usize, name: &ObjectName| pairs[..at].iter().any(|(_, to)| to == name);
+                let old = pairs.iter().enumerate().filter(|(at, (from, _))| !is_new(*at, from));
+                old.map(|(_, (from, _))| from).collect()
+            }
+            Statement::CreateIndex(create) => vec![&create.table],
+            Statement::DropIndex(drop) => vec![&drop.table],
+            _ if matches!(locked.which, Which::All) => return Err(conflicting_lock()),
+            _ => {
+                let message = "Can't execute the given command because you have active locked tables or an active \
+                               transaction";
+                return Err(Error::Mysql { code: 1192, state: "HY000", message: message.into() });
+            }
+        };
+        for name in names {
+            let database = name.schema.as_deref().map_or_else(|| ctx.current_database(), Ok)?;
+            if ctx.schema.temporary(database, &name.name).is_none() {
+                locked.check(database, &name.name, true)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Who locks a view locks what is behind it.
+fn add_tables_of_views(named: &mut Vec<Named>, schema: &InfoSchema) {
+    let mut next = 0;
+    while let Some(Named { database, table, writable }) = named.get(next) {
+        next += 1;
+        let view = schema.permanent(database, table).and_then(|table| table.view.clone());
+        let Some(view) = view else { continue };
+        let writable = *writable;
+        for (database, table) in &view.tables {
+            let behind = Named { database: database.to_lowercase(), table: table.to_lowercase(), writable };
+            let known = |other: &Named| other.database == behind.database && other.table == behind.table;
+            if !named.iter().any(known) {
+                named.push(behind);
+            }
+        }
+    }
+}
+
+fn find_named(named: &[Named], schema: &InfoSchema) -> Result<Vec<Wanted>> {
+    let mut found: Vec<Wanted> = Vec::with_capacity(named.len());
+    for Named { database, table, writable } in named {
+        let entry = schema.database(database).ok_or_else(|| Error::BadDb { db: database.clone() })?;
+        let info = schema.table(database, table);
+        let info = info.ok_or_else(|| Error::NoSuchTable { db: database.clone(), table: table.clone() })?;
+        if info.kind == TableKind::System && !writable {
+            // Nobody changes it.
+            continue;
+        }
+        if info.kind == TableKind::System {
+            return Err(Error::DbAccessDenied {
+                user: "root".into(),
+                host: "%".into(),
+                db: database.clone(),
+            });
+        }
+        let leaves = if *writable { Access::None } else { Access::Read };
+        match found.iter_mut().find(|(_, other, _)| other.id == info.id) {
+            Some((_, _, known)) => *known = leaves.max(*known),
+            None => found.push((entry.info.id, Arc::clone(info), leaves)),
+        }
+    }
+    Ok(found)
+}
+
+fn find_all(schema: &InfoSchema) -> Vec<Wanted> {
+    let stored = schema.all_tables().filter(|(_, table)| table.kind == TableKind::Base);
+    stored.map(|(database, table)| (database.id, Arc::clone(table), Access::Read)).collect()
+}

@@ -1,0 +1,121 @@
+//! What the client is told of its session beside a statement's answer: transaction, and whether anything else changed.
+
+use super::OpenTransaction;
+use crate::session::{Session, StateChange};
+use crate::variables::TrackTransaction;
+use rutile_parser::ast::Begin;
+use rutile_planner::context::Isolation;
+use rutile_planner::plan::{Plan, TableAction};
+
+/// What a transaction has done so far.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Doings {
+    pub read: bool,
+    pub wrote: bool,
+    /// Rows were sent.
+    pub answered: bool,
+}
+
+/// What the client knows.
+#[derive(Default)]
+pub struct Tracker {
+    state: Option<String>,
+    characteristics: String,
+    /// Variables, the database, prepared statements or temporary tables have changed since the last answer.
+    pub changed: bool,
+}
+
+impl Session {
+    /// Adds to an answer what has changed since the last one.
+    pub(crate) fn track(&mut self) {
+        let settings = self.settings();
+        if std::mem::take(&mut self.tracker.changed) && settings.track_state_change {
+            self.state_changes.push(StateChange::Session);
+        }
+        if settings.track_transaction == TrackTransaction::Off {
+            self.tracker.state = None;
+            return;
+        }
+        let state = self.transaction_state();
+        if self.tracker.state.as_ref().is_some_and(|known| *known != state) {
+            self.state_changes.push(StateChange::Transaction(state.clone()));
+        }
+        self.tracker.state = Some(state);
+        if settings.track_transaction == TrackTransaction::Characteristics {
+            let text = match &self.open {
+                Some(open) => open.characteristics().to_owned(),
+                None => next_transaction(self.next_transaction),
+            };
+            if self.tracker.characteristics != text {
+                self.state_changes.push(StateChange::Characteristics(text.clone()));
+                self.tracker.characteristics = text;
+            }
+        }
+    }
+
+    /// Eight letters or `_`: transaction, reads and writes of tables without and with transactions, statements that are not safe to
+    /// replicate, rows sent, locked tables.
+    fn transaction_state(&self) -> String {
+        let open = self.open.as_ref().filter(|open| open.is_visible());
+        let doings = open.map_or_else(Doings::default, |open| open.doings);
+        let kind = match open {
+            Some(open) if open.is_begun() => 'T',
+            Some(_) => 'I',
+            None => '_',
+        };
+        let letter = |shown, letter| if shown { letter } else { '_' };
+        let read = letter(doings.read, 'R');
+        let wrote = letter(doings.wrote, 'W');
+        let answered = letter(doings.answered, 'S');
+        let locked = letter(self.locked.is_some(), 'L');
+        [kind, '_', read, '_', wrote, '_', answered, locked].iter().collect()
+    }
+}
+
+impl Doings {
+    /// A plan has run.
+    pub fn add(&mut self, plan: &Plan) {
+        for used in &plan.uses {
+            match used.action {
+                TableAction::Select => self.read = true,
+                TableAction::Insert | TableAction::Update | TableAction::Delete => self.wrote = true,
+            }
+        }
+    }
+}
+
+fn isolation_name(isolation: Isolation) -> &'static str {
+    match isolation {
+        Isolation::ReadCommitted => "READ COMMITTED",
+        Isolation::RepeatableRead => "REPEATABLE READ",
+        Isolation::Serializable => "SERIALIZABLE",
+    }
+}
+
+fn set_isolation(isolation: Option<Isolation>) -> String {
+    isolation.map_or_else(String::new, |isolation| {
+        format!("SET TRANSACTION ISOLATION LEVEL {};", isolation_name(isolation))
+    })
+}
+
+/// The statements that SET TRANSACTION has prepared the next transaction with.
+fn next_transaction((isolation, read_only): (Option<Isolation>, Option<bool>)) -> String {
+    let access = read_only.map(|read_only| if read_only { "READ ONLY" } else { "READ WRITE" });
+    let access = access.map_or_else(String::new, |access| format!("SET TRANSACTION {access};"));
+    [set_isolation(isolation), access].join(" ").trim().to_owned()
+}
+
+/// The statements that begin the same transaction.
+pub fn characteristics(begin: &Begin, isolation: Option<Isolation>, open: &OpenTransaction) -> String {
+    let mut parts = Vec::new();
+    if begin.consistent_snapshot {
+        parts.push("WITH CONSISTENT SNAPSHOT");
+    }
+    match begin.read_only {
+        _ if open.is_read_only() => parts.push("READ ONLY"),
+        Some(false) => parts.push("READ WRITE"),
+        _ => {}
+    }
+    let start = format!("START TRANSACTION {}", parts.join(", "));
+    format!("{} {};", set_isolation(isolation), start.trim_end()).trim_start().to_owned()
+}
