@@ -10,6 +10,9 @@ use arrow::array::{
 use arrow::compute::take;
 use arrow::datatypes::{DataType, i256};
 use ethnum::I256;
+use arrow::datatypes::SchemaRef;
+use arrow::record_batch::RecordBatch;
+use arrow::record_batch::RecordBatchOptions;
 
 use crate::error::{Error, Result};
 use crate::types::field_type::{DECIMAL_PRECISION_MAX, Family};
@@ -285,3 +288,10 @@ pub fn repeat(field_type: &FieldType, value: &Datum, rows: usize) -> Result<Arra
     }
     Ok(builder.finish())
 }
+
+/// A batch that may have no columns and yet has rows.
+pub fn of_arrays(schema: &SchemaRef, arrays: Vec<ArrayRef>, rows: usize) -> Result<RecordBatch> {
+    let options = RecordBatchOptions::new().with_row_count(Some(rows));
+    Ok(RecordBatch::try_new_with_options(SchemaRef::clone(schema), arrays, &options)?)
+}
+

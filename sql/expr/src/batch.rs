@@ -8,6 +8,7 @@ use arrow::record_batch::{RecordBatch, RecordBatchOptions};
 use crate::context::EvalContext;
 use crate::error::Result;
 use crate::expr::Expr;
+use crate::array::of_arrays;
 
 /// The rows for which all conditions are true. Each condition sees only what those before it let pass.
 pub fn filter(mut batch: RecordBatch, predicates: &[Expr], ctx: &EvalContext) -> Result<RecordBatch> {
@@ -42,8 +43,3 @@ pub fn project(
     of_arrays(schema, arrays, input.num_rows())
 }
 
-/// A batch that may have no columns and yet has rows.
-pub fn of_arrays(schema: &SchemaRef, arrays: Vec<ArrayRef>, rows: usize) -> Result<RecordBatch> {
-    let options = RecordBatchOptions::new().with_row_count(Some(rows));
-    Ok(RecordBatch::try_new_with_options(SchemaRef::clone(schema), arrays, &options)?)
-}

@@ -34,6 +34,8 @@ pub mod stage;
 pub mod store_plan;
 pub mod types;
 pub mod xml;
+#[cfg(test)]
+mod tests;
 
 pub use self::expr::eval::{Input, Value};
 pub use self::sql_mode::SqlMode;

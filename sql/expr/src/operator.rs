@@ -100,7 +100,7 @@ pub fn first_rows(
     let schema = Arc::clone(schema);
     let sorted = execute(Arc::new(sort), task)?.map(move |batch| {
         let batch = batch?;
-        Ok(batch::of_arrays(&schema, batch.columns()[..place].to_vec(), batch.num_rows())?)
+        Ok(crate::array::of_arrays(&schema, batch.columns()[..place].to_vec(), batch.num_rows())?)
     });
     Ok(sorted.boxed())
 }

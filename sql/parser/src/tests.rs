@@ -233,3 +233,20 @@ fn what_is_known_but_not_supported_is_named() {
         assert_eq!(parse(sql), Err(Error::not_supported(feature)));
     }
 }
+
+/// Pairs of an expression and what a real MySQL makes of it.
+#[test]
+fn prints_expressions_as_mysql_does() {
+    let mut wrong = Vec::new();
+    for line in include_str!("testdata/canonical.txt").lines() {
+        let (source, expected) = line.split_once('\t').expect("two columns");
+        for text in [source, expected] {
+            let expr = parse_expr(text).unwrap_or_else(|error| panic!("{text}: {error}"));
+            let printed = expr.canonical("utf8mb4").unwrap_or_default();
+            if printed != expected {
+                wrong.push(format!("{text}\n  ours  {printed}\n  MySQL {expected}"));
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}

@@ -13,7 +13,7 @@ use super::build::{self, ShownBuckets};
 use super::sample;
 use super::server::Statistics;
 use super::store::{self, StoredStats};
-use crate::Catalog;
+use crate::service::Catalog;
 use crate::model::{ColumnId, TableId, TableInfo, TableKind};
 use rutile_error::panic::contained;
 use rutile_error::{Error, Result};

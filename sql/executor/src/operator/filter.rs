@@ -88,7 +88,7 @@ pub fn project_by_row(
 
 /// A batch that may have no columns and yet has rows.
 pub fn batch(schema: &SchemaRef, arrays: Vec<ArrayRef>, rows: usize) -> Result<RecordBatch> {
-    Ok(rutile_expr::batch::of_arrays(schema, arrays, rows)?)
+    Ok(rutile_expr::array::of_arrays(schema, arrays, rows)?)
 }
 
 #[cfg(test)]

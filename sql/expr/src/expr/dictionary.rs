@@ -18,7 +18,6 @@ use arrow::datatypes::{
     DataType, Decimal128Type, Field, Int64Type, Schema, SchemaRef, UInt8Type, UInt64Type,
 };
 
-use crate::batch;
 use crate::context::EvalContext;
 use crate::error::Result;
 use crate::expr::Expr;
@@ -93,12 +92,12 @@ pub fn plain_size(array: &ArrayRef) -> usize {
 /// A batch of columns of which some may be coded.
 pub fn batch_of(columns: Vec<ArrayRef>, rows: usize) -> Result<RecordBatch> {
     let fields = columns.iter().map(|array| Field::new("", array.data_type().clone(), true));
-    batch::of_arrays(&Arc::new(Schema::new(fields.collect::<Vec<_>>())), columns, rows)
+    crate::array::of_arrays(&Arc::new(Schema::new(fields.collect::<Vec<_>>())), columns, rows)
 }
 
 /// The batch with all columns decoded.
 pub fn plain(rows: &RecordBatch, schema: &SchemaRef) -> Result<RecordBatch> {
-    batch::of_arrays(schema, rows.columns().iter().map(decode).collect::<Result<_>>()?, rows.num_rows())
+    crate::array::of_arrays(schema, rows.columns().iter().map(decode).collect::<Result<_>>()?, rows.num_rows())
 }
 
 /// The coded column that an expression is.
@@ -150,40 +149,4 @@ pub fn select(rows: &RecordBatch, chosen: &BooleanBuffer, columns: &[usize]) -> 
         arrays[*at] = filter.filter(rows.column(*at))?;
     }
     batch_of(arrays, filter.count())
-}
-
-#[cfg(test)]
-mod tests {
-    use arrow::array::{Int64Array, StringArray};
-    use proptest::prelude::*;
-
-    use super::*;
-    use crate::{Collation, FieldType, registry};
-
-    proptest! {
-        #[test]
-        fn coded_rows_pass_as_plain_ones_do(
-            rows in prop::collection::vec((prop::option::of(0..9i64), prop::option::of("[aAb]{0,2}")), 100..300),
-            bound in 0..9i64,
-        ) {
-            let (numbers, texts): (Vec<_>, Vec<_>) = rows.iter().cloned().unzip();
-            let columns: Vec<ArrayRef> = vec![Arc::new(Int64Array::from(numbers)), Arc::new(StringArray::from(texts))];
-            let coded = batch_of(columns.iter().cloned().map(encode).collect(), rows.len()).unwrap();
-            let whole = batch_of(columns, rows.len()).unwrap();
-            let ctx = EvalContext::default();
-            let call = |name, args| registry::resolve(&ctx, name, args).unwrap();
-            let number = Expr::column(0, "n", FieldType::bigint());
-            let text = Expr::column(1, "t", FieldType::varchar(9, Collation::DEFAULT));
-            prop_assert!(column(&number, &coded).is_some() && column(&text, &coded).is_some());
-            let like = call("like", vec![text.clone(), Expr::string("a%", Collation::DEFAULT)]);
-            let predicates = [
-                call("<=", vec![number.clone(), Expr::int(bound)]),
-                call("or", vec![like, call("is_null", vec![text])]),
-                call("-", vec![number, Expr::int(2)]),
-            ];
-            let passing = passing(&coded, &predicates.each_ref(), &ctx).unwrap();
-            let got = plain(&select(&coded, &passing, &[0, 1]).unwrap(), &whole.schema()).unwrap();
-            prop_assert_eq!(got, batch::filter(whole, &predicates, &ctx).unwrap());
-        }
-    }
 }

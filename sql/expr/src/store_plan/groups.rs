@@ -142,7 +142,7 @@ impl Groups {
             }
         }
         let rows = columns[0].len();
-        batch::of_arrays(&self.schema, columns, rows)
+        crate::array::of_arrays(&self.schema, columns, rows)
     }
 }
 

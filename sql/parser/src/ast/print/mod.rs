@@ -385,23 +385,3 @@ fn quoted(text: &str) -> String {
 fn quoted_name(name: &str) -> String {
     format!("`{}`", name.replace('`', "``"))
 }
-
-#[cfg(test)]
-mod tests {
-    /// Pairs of an expression and what a real MySQL makes of it.
-    #[test]
-    fn prints_expressions_as_mysql_does() {
-        let mut wrong = Vec::new();
-        for line in include_str!("../../testdata/canonical.txt").lines() {
-            let (source, expected) = line.split_once('\t').expect("two columns");
-            for text in [source, expected] {
-                let expr = crate::grammar::parse_expr(text).unwrap_or_else(|error| panic!("{text}: {error}"));
-                let printed = expr.canonical("utf8mb4").unwrap_or_default();
-                if printed != expected {
-                    wrong.push(format!("{text}\n  ours  {printed}\n  MySQL {expected}"));
-                }
-            }
-        }
-        assert!(wrong.is_empty(), "{}", wrong.join("\n"));
-    }
-}

@@ -1,0 +1,35 @@
+//! WEIGHT_STRING() of every collation, compared with MySQL's results.
+
+use crate::{Charset, Collation};
+use crate::convert::convert_charset;
+
+/// `weights/check.txt` has MySQL's checksums over the weights of some characters and pairs of letters and marks.
+#[test]
+fn every_collation_weighs_as_in_mysql() {
+    let ranges = [0x41..=0x5A, 0x61..=0x7A, 0x300..=0x30F, 0x3040..=0x30FF];
+    let letters: Vec<char> = ranges.into_iter().flatten().filter_map(char::from_u32).collect();
+    let marks = ['\u{309D}', '\u{309E}', '\u{30FC}', '\u{30FD}', '\u{30FE}'];
+    let first = letters.iter().filter(|c| !marks.contains(c));
+    let pairs = first.flat_map(|a| letters.iter().map(move |b| (*a, *b)));
+    let pairs = pairs.map(|(a, b)| (format!("{},{}", a as u32, b as u32), format!("{a}{b}")));
+    // The selectors of variants have weights of unlisted characters here, which are in stored keys.
+    let chars =
+        (0..0x11_0000).filter(|code| !(0xE0100..=0xE01EF).contains(code)).filter_map(char::from_u32);
+    let chars = chars.map(|c| ((c as u32).to_string(), c.to_string()));
+    let texts =
+        chars.chain(pairs).filter(|(name, _)| crc32fast::hash(name.as_bytes()).is_multiple_of(512));
+    let texts: Vec<(String, String)> = texts.collect();
+    let is_wrong = |line: &&str| {
+        let (name, expected) = line.split_once(' ').unwrap();
+        let collation = Collation::from_name(name).unwrap();
+        let all = collation.charset().char_bytes_max() == 4;
+        let texts = texts.iter().filter(|(_, text)| all || text.chars().all(|c| c < '\u{10000}'));
+        let sums = texts.map(|(name, text)| {
+            let weights = collation.weight_string(convert_charset(text.clone(), collation).as_bytes());
+            u64::from(crc32fast::hash(format!("{name}:{}", hex::encode_upper(weights)).as_bytes()))
+        });
+        sums.sum::<u64>().to_string() != expected
+    };
+    let wrong: Vec<&str> = include_str!("../types/weights/check.txt").lines().filter(is_wrong).collect();
+    assert_eq!(wrong, [""; 0]);
+}
