@@ -30,6 +30,8 @@ if ! command -v cargo >/dev/null; then
   exit 1
 fi
 
+"$(dirname "$0")/rocksdb.sh"
+
 requirements="$(dirname "$0")/../tests/clients/python/requirements.txt"
 stamp="$venv/.requirements"
 if [ "${1:-}" != run ] && ! cmp -s "$requirements" "$stamp"; then
