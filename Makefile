@@ -61,12 +61,12 @@ bench-tpch: setup-bench ## the 22 queries of TPC-H beside MariaDB, answers compa
 
 soak: build ## long runs: faults and schema changes for an hour each (FAULT_SECONDS, SCHEMA_SOAK_SECONDS), ROUNDS=200 faults at least, as many crashes, SIMULATIONS=2000, SEEDS=100 of registers
 	SIM_SEEDS=1-$${SIMULATIONS:-2000} SIM_EDGES=1 cargo test --release --locked --workspace --lib -- sim::tests --nocapture
-	RUTILE_CRASH_ROUNDS=$${ROUNDS:-200} cargo test --release --locked --workspace --test crash -- --nocapture
+	RUTILE_CRASH_ROUNDS=$${ROUNDS:-200} cargo test --release --locked --workspace --test system -- transactions::crash:: --nocapture
 	FAULTS=$${ROUNDS:-200} FAULT_SECONDS=$${FAULT_SECONDS:-3600} KILLS=10 SCALE_OUT_REGIONS=150 \
-		cargo test --release --locked --workspace --test fault -- --nocapture --test-threads 1
-	SCHEMA_SOAK_SECONDS=$${SCHEMA_SOAK_SECONDS:-3600} cargo test --release --locked --workspace --test schema_soak -- --nocapture --test-threads 1
-	PORT_FUZZ_SECONDS=$${PORT_FUZZ_SECONDS:-3600} cargo test --release --locked --workspace --test operating -- strangers --nocapture
-	LINEAR_SEEDS=$$(seq -s, 1 $${SEEDS:-100}) cargo test --release --locked --workspace --test store -- linear:: --nocapture
+		cargo test --release --locked --workspace --test system -- fault:: --nocapture --test-threads 1
+	SCHEMA_SOAK_SECONDS=$${SCHEMA_SOAK_SECONDS:-3600} cargo test --release --locked --workspace --test system -- schema::soak:: --nocapture --test-threads 1
+	PORT_FUZZ_SECONDS=$${PORT_FUZZ_SECONDS:-3600} cargo test --release --locked --workspace --test system -- operations::port_fuzz:: --nocapture
+	LINEAR_SEEDS=$$(seq -s, 1 $${SEEDS:-100}) cargo test --release --locked --workspace --test integration -- linearizability:: --nocapture
 
 dist:
 	cargo build --profile dist --locked --workspace --bin rutile

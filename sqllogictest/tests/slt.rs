@@ -1,22 +1,34 @@
 //! Every case against a playground with one store.
 
+use std::path::PathBuf;
+
 use anyhow::{Result, ensure};
 use rutile_slt::fuzz::{Server, garbled, partition};
 use rutile_slt::{Mode, cases_dir, files, run_file};
 use rutile_tests::process::Playground;
 
-#[tokio::test]
-async fn cases_against_one_store() -> Result<()> {
-    let mut db = Playground::start_configured("[sql]\nsecure_file_priv = \"\"\n")?;
+/// Runs every `step`th file from `first` on, one at a time, and returns the failures.
+async fn run_shard(db: &Playground, files: &[PathBuf], first: usize, step: usize) -> Vec<String> {
     let mut failures = vec![];
-    let files = files(&cases_dir())?;
-    ensure!(!files.is_empty(), "no cases found");
-    for file in &files {
+    for file in files.iter().skip(first).step_by(step) {
         match run_file("127.0.0.1", db.ports.sql, file, Mode::Check).await {
             Ok(()) => println!("ok    {}", file.display()),
             Err(e) => failures.push(format!("{}\n{e}", file.display())),
         }
     }
+    failures
+}
+
+/// The files are split over three playgrounds, because they change server-wide state such as accounts. The split is fixed
+/// rather than a work queue, so that a file always runs after the same files and a failure can be reproduced.
+#[tokio::test]
+async fn cases_against_one_store() -> Result<()> {
+    let files = files(&cases_dir())?;
+    ensure!(!files.is_empty(), "no cases found");
+    let start = || Playground::start_configured("[sql]\nsecure_file_priv = \"\"\n");
+    let mut dbs = [start()?, start()?, start()?];
+    let shard = |at: usize| run_shard(&dbs[at], &files, at, dbs.len());
+    let failures = <[_; 3]>::from(tokio::join!(shard(0), shard(1), shard(2))).concat();
     ensure!(
         failures.is_empty(),
         "{} of {} files differ:\n{}",
@@ -24,7 +36,7 @@ async fn cases_against_one_store() -> Result<()> {
         files.len(),
         failures.join("\n\n")
     );
-    db.stop()
+    dbs.iter_mut().try_for_each(Playground::stop)
 }
 
 /// The rows for which a condition is true, false and unknown are together all rows.

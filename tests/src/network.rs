@@ -7,7 +7,7 @@ use std::process::Command;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use super::skip;
+use crate::tools::skip;
 
 /// The number of the test itself, where the clients are.
 pub const CLIENTS: u8 = 254;

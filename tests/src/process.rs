@@ -1,19 +1,200 @@
-//! A playground as a process of its own: started on free ports, killed, restarted, stopped.
+//! Server processes: one [`Process`] of any role, and a [`Playground`] on free ports.
 
 use std::fs::File;
-use std::net::TcpStream;
+use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::ports;
+use crate::limiter::{Permit, Weight};
+use crate::{ports, wait};
 
-const START_TIMEOUT: Duration = Duration::from_secs(30);
-const POLL: Duration = Duration::from_millis(5);
+const POLL: Duration = Duration::from_millis(20);
+/// Finer than [`POLL`], because a playground's startup time is reported.
+const PLAYGROUND_POLL: Duration = Duration::from_millis(5);
+
+/// A `rutile` process that can be killed and started again with the same arguments. It is killed when dropped.
+pub struct Process {
+    /// Such as `kv-2`.
+    pub name: String,
+    /// The address of its service.
+    pub address: SocketAddr,
+    /// The port of [`Process::address`].
+    pub port: u16,
+    /// Its host number in a [`Network`](crate::network::Network).
+    pub host: u8,
+    /// The arguments of its next start.
+    pub args: Vec<String>,
+    /// A command prefix that execs the binary, such as `ip netns exec NAME`.
+    pub launcher: Vec<String>,
+    pub environment: Vec<(String, String)>,
+    /// The file that receives its standard output; by default the log.
+    pub stdout: PathBuf,
+    /// The file that sets its fsync delay in milliseconds; see [`slow_disk`](crate::slow_disk).
+    pub sync_ms: PathBuf,
+    log: PathBuf,
+    child: Mutex<Option<Child>>,
+}
+
+impl Process {
+    /// Defines a process without starting it. Its log is `dir/name.log`.
+    #[must_use]
+    pub fn new(dir: &Path, name: &str, address: SocketAddr, args: Vec<String>) -> Process {
+        let log = dir.join(format!("{name}.log"));
+        Process {
+            name: name.to_owned(),
+            address,
+            port: address.port(),
+            host: 0,
+            args,
+            launcher: Vec::new(),
+            environment: Vec::new(),
+            stdout: log.clone(),
+            sync_ms: dir.join(format!("{name}.sync-ms")),
+            log,
+            child: Mutex::default(),
+        }
+    }
+
+    /// Starts a process and waits until it accepts connections on `port` of 127.0.0.1.
+    pub fn start(dir: &Path, name: &str, port: u16, args: Vec<String>) -> Result<Process> {
+        let process = Process::new(dir, name, localhost(port), args);
+        process.spawn()?;
+        process.wait_ready()?;
+        Ok(process)
+    }
+
+    fn child(&self) -> MutexGuard<'_, Option<Child>> {
+        self.child.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Starts the process unless it is running. Does not wait until it is ready.
+    pub fn spawn(&self) -> Result<()> {
+        let mut child = self.child();
+        if child.is_some() {
+            return Ok(());
+        }
+        let mut command = match self.launcher.split_first() {
+            Some((program, args)) => {
+                let mut command = Command::new(program);
+                command.args(args).arg(binary()?);
+                command
+            }
+            None => Command::new(binary()?),
+        };
+        let append = |path: &Path| File::options().create(true).append(true).open(path);
+        command.args(&self.args).envs(self.environment.iter().cloned());
+        command.stdin(Stdio::null()).stdout(append(&self.stdout)?).stderr(append(&self.log)?);
+        *child = Some(command.spawn().with_context(|| format!("start {}", self.name))?);
+        Ok(())
+    }
+
+    /// Waits until the process accepts connections.
+    ///
+    /// # Errors
+    /// With its log, if it exits first or the wait times out.
+    pub fn wait_ready(&self) -> Result<()> {
+        self.poll_ready(POLL)
+    }
+
+    fn poll_ready(&self, interval: Duration) -> Result<()> {
+        let start = Instant::now();
+        while TcpStream::connect(self.address).is_err() {
+            if let Some(exit) = self.ended() {
+                self.kill();
+                bail!("{exit}:\n{}", self.log());
+            }
+            ensure!(start.elapsed() < wait::TIMEOUT, "{} is not ready:\n{}", self.name, self.log());
+            std::thread::sleep(interval);
+        }
+        Ok(())
+    }
+
+    /// Kills the process if it is running, starts it again and waits until it accepts connections.
+    pub fn restart(&mut self) -> Result<()> {
+        self.kill();
+        self.spawn()?;
+        self.wait_ready()
+    }
+
+    /// Ends it with SIGTERM and expects a clean exit.
+    pub fn stop(&mut self) -> Result<()> {
+        self.signal(Signal::SIGTERM)?;
+        let mut child = self.child().take().with_context(|| format!("{} is not running", self.name))?;
+        let status = child.wait()?;
+        ensure!(status.success(), "{} ended with {status} after SIGTERM:\n{}", self.name, self.log());
+        Ok(())
+    }
+
+    /// Sends SIGKILL if the process is running, and waits for its exit.
+    pub fn kill(&self) {
+        if let Some(mut child) = self.child().take() {
+            child.kill().ok();
+            child.wait().ok();
+        }
+    }
+
+    /// Sends a signal if the process is running.
+    pub fn signal(&self, signal: Signal) -> Result<()> {
+        if let Some(child) = self.child().as_ref() {
+            kill(Pid::from_raw(child.id() as i32), signal)?;
+        }
+        Ok(())
+    }
+
+    /// # Panics
+    /// If the process is not running.
+    #[must_use]
+    pub fn pid(&self) -> u32 {
+        self.child().as_ref().expect("the process is running").id()
+    }
+
+    /// Whether it was started and not killed.
+    pub fn runs(&self) -> bool {
+        self.child().is_some()
+    }
+
+    /// Describes the exit of a process that the test neither killed nor stopped.
+    pub fn ended(&self) -> Option<String> {
+        let status = self.child().as_mut()?.try_wait().unwrap()?;
+        Some(format!("{} ended with {status}", self.name))
+    }
+
+    /// The output of all its runs so far.
+    #[must_use]
+    pub fn log(&self) -> String {
+        String::from_utf8_lossy(&std::fs::read(&self.log).unwrap_or_default()).into_owned()
+    }
+
+    /// The panics and errors in its log.
+    pub fn complaints(&self) -> Vec<String> {
+        let bad = |line: &&str| line.contains("panicked at") || line.contains(" ERROR ");
+        self.log().lines().filter(bad).map(|line| format!("{}: {line}", self.name)).collect()
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        self.kill();
+    }
+}
+
+/// The address of a port on 127.0.0.1.
+#[must_use]
+pub fn localhost(port: u16) -> SocketAddr {
+    SocketAddr::from(([127, 0, 0, 1], port))
+}
+
+/// Converts command-line arguments to owned strings.
+#[must_use]
+pub fn words(args: &[&str]) -> Vec<String> {
+    args.iter().map(ToString::to_string).collect()
+}
 
 /// The four ports of a playground with one store.
 #[derive(Debug, Clone, Copy)]
@@ -29,6 +210,18 @@ impl Ports {
     pub fn free() -> Result<Ports> {
         let [sql, status, pd, kv] = ports::free()?;
         Ok(Ports { sql, status, pd, kv })
+    }
+
+    /// The command-line flags that select these ports.
+    #[must_use]
+    pub fn args(&self) -> Vec<String> {
+        let flags = [
+            ("--sql-port", self.sql),
+            ("--status-port", self.status),
+            ("--pd-port", self.pd),
+            ("--kv-port", self.kv),
+        ];
+        flags.into_iter().flat_map(|(flag, port)| [flag.to_string(), port.to_string()]).collect()
     }
 }
 
@@ -50,9 +243,10 @@ pub fn binary() -> Result<PathBuf> {
 pub struct Playground {
     pub ports: Ports,
     data_dir: PathBuf,
-    _temp: Option<tempfile::TempDir>,
-    child: Option<Child>,
-    args: Vec<String>,
+    // Fields are dropped in order: the process before its directory, and the permit last.
+    process: Process,
+    temp: tempfile::TempDir,
+    _permit: Permit,
 }
 
 impl Playground {
@@ -75,69 +269,29 @@ impl Playground {
     }
 
     fn start_in(temp: tempfile::TempDir, args: &[&str]) -> Result<Playground> {
-        let mut playground = Playground {
-            ports: Ports::free()?,
-            data_dir: temp.path().join("data"),
-            _temp: Some(temp),
-            child: None,
-            args: args.iter().map(ToString::to_string).collect(),
-        };
+        let permit = Permit::acquire(Weight::Light);
+        let (ports, data_dir) = (Ports::free()?, temp.path().join("data"));
+        let command = words(&["playground", "--data-dir", &data_dir.display().to_string()]);
+        let args = [command, ports.args(), words(args)].concat();
+        let process = Process::new(temp.path(), "playground", localhost(ports.sql), args);
+        let mut playground = Playground { ports, data_dir, process, temp, _permit: permit };
         playground.spawn()?;
         Ok(playground)
     }
 
-    fn command(&self) -> Result<Command> {
-        let mut command = Command::new(binary()?);
-        command.arg("playground").arg("--data-dir").arg(&self.data_dir);
-        for (flag, port) in [
-            ("--sql-port", self.ports.sql),
-            ("--status-port", self.ports.status),
-            ("--pd-port", self.ports.pd),
-            ("--kv-port", self.ports.kv),
-        ] {
-            command.arg(flag).arg(port.to_string());
-        }
-        command.args(&self.args);
-        Ok(command)
-    }
-
     /// Starts the process again on the same directory and ports; answers how long it took to be ready.
     pub fn spawn(&mut self) -> Result<Duration> {
-        assert!(self.child.is_none(), "the playground runs already");
-        let log = self.log_path();
-        let log_file = File::options().create(true).append(true).open(&log)?;
+        assert!(!self.process.runs(), "the playground runs already");
         let begun = Instant::now();
-        let child = self
-            .command()?
-            .stdin(Stdio::null())
-            .stdout(log_file.try_clone()?)
-            .stderr(log_file)
-            .spawn()
-            .context("start rutile")?;
-        self.child = Some(child);
-        loop {
-            if TcpStream::connect(("127.0.0.1", self.ports.sql)).is_ok() {
-                return Ok(begun.elapsed());
-            }
-            if let Some(status) = self.child.as_mut().and_then(|c| c.try_wait().ok().flatten()) {
-                self.child = None;
-                bail!("rutile ended with {status}:\n{}", self.log());
-            }
-            if begun.elapsed() > START_TIMEOUT {
-                bail!("rutile is not ready after {START_TIMEOUT:?}:\n{}", self.log());
-            }
-            std::thread::sleep(POLL);
-        }
+        self.process.spawn()?;
+        self.process.poll_ready(PLAYGROUND_POLL)?;
+        Ok(begun.elapsed())
     }
 
     /// What the process printed so far.
     #[must_use]
     pub fn log(&self) -> String {
-        std::fs::read_to_string(self.log_path()).unwrap_or_default()
-    }
-
-    fn log_path(&self) -> PathBuf {
-        self.data_dir.with_extension("log")
+        self.process.log()
     }
 
     #[must_use]
@@ -148,27 +302,19 @@ impl Playground {
     /// Process id while it runs.
     #[must_use]
     pub fn pid(&self) -> Option<u32> {
-        self.child.as_ref().map(Child::id)
+        self.process.runs().then(|| self.process.pid())
     }
 
     /// Ends the process with SIGKILL, as a crash would.
     pub fn kill(&mut self) -> Result<()> {
-        self.end(Signal::SIGKILL).map(drop)
+        ensure!(self.process.runs(), "the playground does not run");
+        self.process.kill();
+        Ok(())
     }
 
     /// Ends the process with SIGTERM and expects a clean exit.
     pub fn stop(&mut self) -> Result<()> {
-        let status = self.end(Signal::SIGTERM)?;
-        if !status.success() {
-            bail!("rutile ended with {status} after SIGTERM:\n{}", self.log());
-        }
-        Ok(())
-    }
-
-    fn end(&mut self, signal: Signal) -> Result<std::process::ExitStatus> {
-        let mut child = self.child.take().context("the playground does not run")?;
-        kill(Pid::from_raw(child.id() as i32), signal)?;
-        Ok(child.wait()?)
+        self.process.stop()
     }
 
     /// A mysql_async URL without a database.
@@ -197,57 +343,22 @@ pub async fn connect(port: u16, database: &str) -> Result<mysql_async::Conn> {
 /// One more SQL server of a playground's cluster; killed when dropped.
 pub struct SqlServer {
     pub port: u16,
-    child: Child,
+    process: Process,
 }
 
 impl SqlServer {
     /// Starts it and waits until it accepts connections.
     pub fn start(cluster: &Playground) -> Result<SqlServer> {
-        let ports = Ports::free()?;
-        let child = Command::new(binary()?)
-            .arg("sql")
-            .args(["--addr", &format!("127.0.0.1:{}", ports.sql)])
-            .args(["--status-addr", &format!("127.0.0.1:{}", ports.status)])
-            .args(["--pd", &format!("127.0.0.1:{}", cluster.ports.pd)])
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn()
-            .context("start rutile sql")?;
-        let mut server = SqlServer { port: ports.sql, child };
-        let begun = Instant::now();
-        while TcpStream::connect(("127.0.0.1", server.port)).is_err() {
-            if let Some(status) = server.child.try_wait()? {
-                bail!("rutile sql ended with {status}");
-            }
-            if begun.elapsed() > START_TIMEOUT {
-                bail!("rutile sql is not ready after {START_TIMEOUT:?}");
-            }
-            std::thread::sleep(POLL);
-        }
-        Ok(server)
+        let [port, status] = ports::free()?;
+        let [addr, status, pd] = [port, status, cluster.ports.pd].map(|port| localhost(port).to_string());
+        let args = words(&["sql", "--addr", &addr, "--status-addr", &status, "--pd", &pd]);
+        let process = Process::start(cluster.temp.path(), &format!("sql-{port}"), port, args)?;
+        Ok(SqlServer { port, process })
     }
-}
 
-impl SqlServer {
     /// Its process id.
     #[must_use]
     pub fn pid(&self) -> u32 {
-        self.child.id()
-    }
-}
-
-impl Drop for SqlServer {
-    fn drop(&mut self) {
-        self.child.kill().ok();
-        self.child.wait().ok();
-    }
-}
-
-impl Drop for Playground {
-    fn drop(&mut self) {
-        if self.child.is_some() {
-            self.kill().ok();
-        }
+        self.process.pid()
     }
 }

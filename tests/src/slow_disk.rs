@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use super::skip;
+use crate::tools::skip;
 
 /// The file that says how long, by the name of this variable.
 pub const DELAY_FILE: &str = "SLOW_DISK_FILE";

@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
+use std::sync::{Mutex, PoisonError};
 
 use anyhow::{Context, Result, bail};
 
@@ -47,6 +48,9 @@ pub fn run(command: &mut Command) -> Result<String> {
 
 /// Compiles `source`, one file of the Maven project `project` in `tests/clients`, into `target`; answers its class path.
 pub fn build_java(project: &str, source: &str, target: &Path) -> Result<String> {
+    // Maven does not lock its local repository against concurrent builds.
+    static MAVEN: Mutex<()> = Mutex::new(());
+    let _maven = MAVEN.lock().unwrap_or_else(PoisonError::into_inner);
     let project = clients_dir().join(project);
     let jars = target.join("classpath");
     run(Command::new("mvn")
@@ -69,4 +73,15 @@ pub fn build_go(project: &str, target: &Path) -> Result<PathBuf> {
         .arg(".")
         .current_dir(clients_dir().join(project)))?;
     Ok(program)
+}
+
+/// A number from the environment.
+pub fn setting(name: &str, default: u64) -> u64 {
+    std::env::var(name)
+        .map_or(default, |text| text.parse().unwrap_or_else(|_| panic!("{name} must be a number")))
+}
+
+/// Says that a part of a test does not run here; in capitals, for it must not be overlooked.
+pub fn skip(what: &str, why: &str) {
+    eprintln!("\n*** NOT TESTED HERE: {what}: {why} ***\n");
 }

@@ -1,43 +1,61 @@
-//! A cluster of real processes: three placement drivers, stores and SQL servers, each on a machine of its own as far as the
-//! network goes, where the system permits it.
+//! Waiting for a condition by polling it.
+//!
+//! The timeout only ends a test that has already failed, so it is long enough for an overloaded machine.
 
-pub mod cluster;
-pub mod network;
-pub mod process;
-pub mod slow_disk;
-pub mod sql;
+use std::time::{Duration, Instant};
 
-use std::time::Duration;
+use anyhow::{Result, ensure};
 
-/// How long a condition may take to come true.
-pub const PATIENCE: Duration = Duration::from_secs(90);
-const POLL: Duration = Duration::from_millis(50);
+/// How long a condition may take to become true.
+pub const TIMEOUT: Duration = Duration::from_secs(120);
+const POLL: Duration = Duration::from_millis(20);
+/// Poll interval of the fault tests, whose conditions query the whole cluster.
+const SLOW_POLL: Duration = Duration::from_millis(50);
 
-/// Waits until a condition holds; answers whether it did in time.
+/// Blocks until `holds` returns true. Errors are retried, because PD or a region may be unavailable for a moment.
+///
+/// # Errors
+/// After [`TIMEOUT`], with `what` and the last error of `holds`.
+pub fn until(what: &str, mut holds: impl FnMut() -> Result<bool>) -> Result<()> {
+    let start = Instant::now();
+    loop {
+        match holds() {
+            Ok(true) => return Ok(()),
+            Ok(false) => ensure!(start.elapsed() < TIMEOUT, "timed out waiting until {what}"),
+            Err(error) if start.elapsed() >= TIMEOUT => return Err(error.context(what.to_owned())),
+            Err(_) => {}
+        }
+        std::thread::sleep(POLL);
+    }
+}
+
+/// Waits until `holds` returns true. Unlike [`until`], it does not retry errors.
+///
+/// # Errors
+/// The first error of `holds`, or a timeout after [`TIMEOUT`].
+pub async fn until_async(what: &str, mut holds: impl AsyncFnMut() -> Result<bool>) -> Result<()> {
+    let start = Instant::now();
+    while !holds().await? {
+        ensure!(start.elapsed() < TIMEOUT, "timed out waiting until {what}");
+        tokio::time::sleep(POLL).await;
+    }
+    Ok(())
+}
+
+/// Returns whether `condition` became true within `limit`. A check that hangs is cancelled at the limit.
 pub async fn holds_within<F: Future<Output = bool>>(
     limit: Duration,
     mut condition: impl FnMut() -> F,
 ) -> bool {
     let waited = async {
         while !condition().await {
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(SLOW_POLL).await;
         }
     };
     tokio::time::timeout(limit, waited).await.is_ok()
 }
 
-/// Waits until a condition holds, and fails if it does not in [`PATIENCE`].
-pub async fn until<F: Future<Output = bool>>(what: &str, condition: impl FnMut() -> F) {
-    assert!(holds_within(PATIENCE, condition).await, "never: {what}");
-}
-
-/// A number from the environment.
-pub fn setting(name: &str, default: u64) -> u64 {
-    std::env::var(name)
-        .map_or(default, |text| text.parse().unwrap_or_else(|_| panic!("{name} must be a number")))
-}
-
-/// Says that a part of a test does not run here; in capitals, for it must not be overlooked.
-pub fn skip(what: &str, why: &str) {
-    eprintln!("\n*** NOT TESTED HERE: {what}: {why} ***\n");
+/// Asserts that `condition` becomes true within [`TIMEOUT`], for tests that panic instead of returning errors.
+pub async fn eventually<F: Future<Output = bool>>(what: &str, condition: impl FnMut() -> F) {
+    assert!(holds_within(TIMEOUT, condition).await, "timed out waiting until {what}");
 }

@@ -1,4 +1,4 @@
-//! What a commit costs: run with `cargo test --release --test store -- group_commit --ignored --nocapture`.
+//! What a commit costs: run with `cargo test --release --workspace --test integration -- group_commit --ignored --nocapture`.
 
 use std::fs::File;
 use std::io::Write;

@@ -1,12 +1,12 @@
 //! Stale reads of a region that sleeps: they go on, and nobody wakes it for them.
 
-mod support;
-
 use std::time::{Duration, Instant};
 
 use rutile_kv::config::Span;
 use rutile_kv::metrics;
-use support::nodes::{Nodes, value};
+
+use crate::support::nodes::{Nodes, value};
+use crate::support::run_in_own_process;
 
 /// Waits until no raft message has been sent for a while; answers how many there were.
 async fn asleep() -> u64 {
@@ -21,8 +21,12 @@ async fn asleep() -> u64 {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_sleeping_region_is_resolved_and_sleeps_on() {
+#[test]
+fn a_sleeping_region_is_resolved_and_sleeps_on() {
+    run_in_own_process(async { read_from_hibernating_region().await });
+}
+
+async fn read_from_hibernating_region() {
     let nodes = Nodes::start(3, |config| {
         config.raft.hibernate_ticks = 5;
         config.resolved_ts.advance_interval = Span::ms(30);

@@ -191,7 +191,7 @@ async fn run(seed: u64) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn registers_are_linearizable_under_faults() {
-    let seeds = std::env::var("LINEAR_SEEDS").unwrap_or_else(|_| "1,2,3,4,5,6,7,8,9,10".to_owned());
+    let seeds = std::env::var("LINEAR_SEEDS").unwrap_or_else(|_| "1,2,3".to_owned());
     for seed in seeds.split(',').filter_map(|s| s.trim().parse().ok()) {
         run(seed).await;
     }

@@ -1,14 +1,17 @@
-//! Stores in one process. Tests that measure their whole process are programs of their own, beside this one.
+//! Integration tests of stores that run in the test process.
+//!
+//! A test that measures process-wide state runs in a child process of its own; see [`support::run_in_own_process`].
 
 mod corruption;
 mod deadlock;
 mod group_commit;
 mod grpc_cluster;
+mod hibernation;
 mod ingest;
-mod linear;
+mod linearizability;
+mod many_regions;
 mod merge;
 mod raftstore;
 mod replica_read;
 mod replication;
-#[path = "../support/mod.rs"]
 mod support;

@@ -1,14 +1,13 @@
 //! Many regions on one store are cheap: idle, in memory, and at start. One test alone in its process, because it measures it.
 #![allow(unsafe_code)]
 
-mod support;
-
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use rutile_kv::raftstore::RaftKv;
-use support::{MemoryPd, TestStore, config};
+
+use crate::support::{MemoryPd, TestStore, config, run_in_own_process};
 
 const REGIONS: usize = 10_000;
 const PER_SPLIT: usize = 200;
@@ -47,8 +46,12 @@ fn cpu() -> Duration {
     Duration::from_millis(ticks * 10)
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn ten_thousand_regions_are_cheap() {
+#[test]
+fn ten_thousand_regions_are_cheap() {
+    run_in_own_process(async { measure_idle_regions().await });
+}
+
+async fn measure_idle_regions() {
     let (dir, pd) = (tempfile::tempdir().unwrap(), MemoryPd::new(7));
     pd.forget_heartbeats();
     let config = config(dir.path());

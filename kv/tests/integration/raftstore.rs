@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use crate::support::cluster::wait_until;
 use crate::support::{MemoryPd, TestStore, config};
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -83,11 +84,7 @@ async fn all_lead(store: &TestStore, count: usize) {
         let regions = store.store.regions();
         regions.len() == count && regions.iter().all(|(_, leads)| *leads)
     };
-    let deadline = std::time::Instant::now() + std::time::Duration::from_secs(60);
-    while !done() {
-        assert!(std::time::Instant::now() < deadline, "{} regions", store.store.regions().len());
-        tokio::time::sleep(std::time::Duration::from_millis(2)).await;
-    }
+    wait_until(&format!("the store leads {count} regions"), done).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -175,16 +172,12 @@ async fn observers_and_the_placement_driver_hear_of_events() {
     store.split(&[b"m"]).await;
     store.put(b"a", b"v").await;
     assert_eq!(recorder.0.lock()[1..], ["split into 2", "leads b\"\""]);
-    for _ in 0..1000 {
+    wait_until("the split is reported to PD", || {
         let told = pd.heartbeats.lock().iter().any(|h| h.region.as_ref().is_some_and(|r| r.end_key == "m"));
-        if told && !pd.reported.lock().is_empty() {
-            store.close().await;
-            return;
-        }
-        tokio::task::yield_now().await;
-        tokio::time::sleep(std::time::Duration::from_millis(5)).await;
-    }
-    panic!("the placement driver heard nothing");
+        told && !pd.reported.lock().is_empty()
+    })
+    .await;
+    store.close().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -199,12 +192,7 @@ async fn large_regions_split_by_themselves() {
         let key = rutile_proto::codec::encoded_bytes(format!("key{i:05}").as_bytes());
         store.put(&key, &[b'v'; 1000]).await;
     }
-    for _ in 0..1000 {
-        if store.store.regions().len() >= 4 {
-            break;
-        }
-        tokio::time::sleep(std::time::Duration::from_millis(5)).await;
-    }
+    wait_until("the region has split into four", || store.store.regions().len() >= 4).await;
     let regions: Vec<Arc<metapb::Region>> = store.store.regions().into_iter().map(|(r, _)| r).collect();
     assert!(regions.len() >= 4, "{} regions", regions.len());
     for region in &regions[1..] {

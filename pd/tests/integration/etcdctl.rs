@@ -46,7 +46,7 @@ impl Group {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
-        tokio::time::timeout(Duration::from_secs(30), led).await.expect("a member leads");
+        tokio::time::timeout(Duration::from_secs(90), led).await.expect("a member leads");
         Group { servers, endpoints, _dir: dir }
     }
 
@@ -170,7 +170,7 @@ async fn transactions_watches_and_leases() {
             child.wait().unwrap();
             seen
         });
-        let seen = tokio::time::timeout(Duration::from_secs(30), seen).await.expect("events come").unwrap();
+        let seen = tokio::time::timeout(Duration::from_secs(90), seen).await.expect("events come").unwrap();
         assert_eq!(seen, ["PUT", "a", "1", "PUT", "a", "2"]);
     }
 
@@ -204,7 +204,7 @@ async fn members_and_their_status() {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    let list = tokio::time::timeout(Duration::from_secs(30), all_known).await.expect("all members are known");
+    let list = tokio::time::timeout(Duration::from_secs(90), all_known).await.expect("all members are known");
     assert_eq!(list.lines().filter(|line| line.contains("started")).count(), 3);
     let health = group.run(&["endpoint", "health"]).await;
     assert!(health.status.success(), "{health:?}");

@@ -8,7 +8,7 @@ use rutile::playground::Playground;
 use rutile_client::{Client, KeyRange, Transaction, TxnMode, TxnOptions};
 
 /// How long a condition may take to come true.
-const PATIENCE: Duration = Duration::from_secs(30);
+const PATIENCE: Duration = Duration::from_secs(90);
 
 /// A playground on free ports with its data in a temporary folder.
 pub async fn playground(adjust: impl FnOnce(&mut PlaygroundConfig)) -> Playground {

@@ -1,118 +1,73 @@
-//! A cluster of processes: a placement driver, stores, SQL servers. All are killed when dropped.
+//! A cluster of PD, store and SQL server processes. All are killed when it is dropped.
+//!
+//! [`Cluster::start`] builds one step by step on 127.0.0.1. [`Cluster::launch`] starts a whole one for fault injection,
+//! optionally with a network namespace per process.
 
-use std::fs::File;
+mod faults;
+pub mod sql;
+
+use std::net::SocketAddr;
+use std::ops::Index;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
-use std::time::{Duration, Instant};
+use std::process::{Command, ExitStatus, Output, Stdio};
 
-use anyhow::{Context, Result, bail, ensure};
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
+use anyhow::{Context, Result, ensure};
 
+use crate::limiter::{Permit, Weight};
+use crate::network::Network;
 use crate::ports;
-use crate::process::binary;
-
-const START_TIMEOUT: Duration = Duration::from_secs(60);
-const POLL: Duration = Duration::from_millis(20);
+use crate::process::{Process, binary, localhost, words};
+use crate::wait::until;
+use faults::FaultInjection;
+pub use faults::{Plan, RegionInfo};
 
 /// A store tells of itself and of its regions often, so that tests are quick.
 const KV_SETTINGS: &str = "[raft]\nstore-heartbeat-interval = '500ms'\nregion-heartbeat-interval = '1s'\n";
 
-/// One process; killed when dropped.
-pub struct Process {
-    /// Such as `kv2`.
-    pub name: String,
-    child: Child,
-    /// The port of its service.
-    pub port: u16,
-    /// Of its next start.
-    pub args: Vec<String>,
-    log: PathBuf,
+/// The kind of server that a process runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Role {
+    Pd,
+    Kv,
+    Sql,
 }
 
-impl Process {
-    /// Returns when it accepts connections.
-    pub fn start(dir: &Path, name: &str, port: u16, args: Vec<String>) -> Result<Process> {
-        let log = dir.join(format!("{name}.log"));
-        let child = spawn(&args, &log).with_context(|| format!("start {name}"))?;
-        let mut process = Process { name: name.to_owned(), child, port, args, log };
-        process.is_ready()?;
-        Ok(process)
-    }
+/// Identifies a process of a cluster: `cluster[node]`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct NodeId(Role, usize);
 
-    /// Starts it again after its end, with the same arguments; returns when it accepts connections.
-    pub fn restart(&mut self) -> Result<()> {
-        self.kill();
-        self.child = spawn(&self.args, &self.log)?;
-        self.is_ready()
-    }
-
-    fn is_ready(&mut self) -> Result<()> {
-        let begun = Instant::now();
-        while std::net::TcpStream::connect(("127.0.0.1", self.port)).is_err() {
-            if let Some(status) = self.child.try_wait()? {
-                bail!("{} ended with {status}:\n{}", self.name, self.log());
-            }
-            ensure!(begun.elapsed() < START_TIMEOUT, "{} is not ready:\n{}", self.name, self.log());
-            std::thread::sleep(POLL);
-        }
-        Ok(())
-    }
-
-    /// Ends it with SIGTERM and expects a clean exit.
-    pub fn stop(&mut self) -> Result<()> {
-        self.signal(Signal::SIGTERM)?;
-        ensure!(self.child.wait()?.success(), "{} did not end well:\n{}", self.name, self.log());
-        Ok(())
-    }
-
-    #[must_use]
-    pub fn pid(&self) -> u32 {
-        self.child.id()
-    }
-
-    /// Sends it a signal.
-    pub fn signal(&self, signal: Signal) -> Result<()> {
-        Ok(kill(Pid::from_raw(self.child.id() as i32), signal)?)
-    }
-
-    /// What it printed so far.
-    #[must_use]
-    pub fn log(&self) -> String {
-        std::fs::read_to_string(&self.log).unwrap_or_default()
-    }
-
-    /// Ends it as a crash would.
-    pub fn kill(&mut self) {
-        self.child.kill().ok();
-        self.child.wait().ok();
-    }
-}
-
-fn spawn(args: &[String], log: &Path) -> Result<Child> {
-    let out = File::options().create(true).append(true).open(log)?;
-    let mut command = Command::new(binary()?);
-    command.args(args).stdin(Stdio::null()).stdout(out.try_clone()?).stderr(out);
-    Ok(command.spawn()?)
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        self.kill();
-    }
-}
-
-/// The running cluster.
+/// A running cluster. Its logs and data are kept if the test panics or `FAULT_KEEP` is set.
 pub struct Cluster {
-    pub pd: Process,
+    // Fields are dropped in order: the processes before their network and directory, and the permits last.
+    pub pds: Vec<Process>,
     pub stores: Vec<Process>,
     pub sql: Vec<Process>,
+    pub network: Option<Network>,
     dir: tempfile::TempDir,
     kv_settings: String,
+    _permit: Permit,
+    faults: Option<FaultInjection>,
 }
 
-fn words(args: &[&str]) -> Vec<String> {
-    args.iter().map(ToString::to_string).collect()
+impl Index<NodeId> for Cluster {
+    type Output = Process;
+
+    fn index(&self, NodeId(role, at): NodeId) -> &Process {
+        &self.with_role(role)[at]
+    }
+}
+
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        if !std::thread::panicking() && std::env::var_os("FAULT_KEEP").is_none() {
+            return;
+        }
+        for process in self.processes() {
+            process.kill();
+            process.complaints().iter().rev().take(5).for_each(|line| eprintln!("{line}"));
+        }
+        eprintln!("logs and data are kept in {}", self.keep().display());
+    }
 }
 
 impl Cluster {
@@ -123,16 +78,32 @@ impl Cluster {
 
     /// The same; the stores that will be added have these settings in their section `[raft]` besides the usual ones.
     pub fn start_configured(raft_settings: &str) -> Result<Cluster> {
-        let dir = tempfile::tempdir()?;
-        let ports: [u16; 2] = ports::free()?;
-        let (client, peer) = (format!("127.0.0.1:{}", ports[0]), format!("127.0.0.1:{}", ports[1]));
-        let data = dir.path().join("pd").display().to_string();
-        let mut args = words(&["pd", "--name", "pd1", "--data-dir", &data]);
-        args.extend(words(&["--client-addr", &client, "--peer-addr", &peer]));
-        args.extend(words(&["--initial-cluster", &format!("pd1=http://{peer}")]));
-        let pd = Process::start(dir.path(), "pd", ports[0], args)?;
-        let kv_settings = format!("{KV_SETTINGS}{raft_settings}");
-        Ok(Cluster { pd, stores: Vec::new(), sql: Vec::new(), dir, kv_settings })
+        let mut cluster = Cluster::with_pds(1)?;
+        cluster.kv_settings.push_str(raft_settings);
+        Ok(cluster)
+    }
+
+    /// Starts a PD group of `count` members, without stores, and waits until all accept connections.
+    pub fn with_pds(count: usize) -> Result<Cluster> {
+        let mut cluster = Cluster::empty(Weight::Cluster, KV_SETTINGS.to_owned())?;
+        cluster.define_pds(count)?;
+        cluster.pds.iter().try_for_each(Process::spawn)?;
+        cluster.pds.iter().try_for_each(Process::wait_ready)?;
+        Ok(cluster)
+    }
+
+    fn empty(weight: Weight, kv_settings: String) -> Result<Cluster> {
+        let permit = Permit::acquire(weight);
+        Ok(Cluster {
+            pds: Vec::new(),
+            stores: Vec::new(),
+            sql: Vec::new(),
+            network: None,
+            dir: tempfile::Builder::new().prefix("rutile-cluster-").tempdir()?,
+            kv_settings,
+            _permit: permit,
+            faults: None,
+        })
     }
 
     /// With stores; returns when every region has as many replicas as there are stores, three at most.
@@ -160,25 +131,114 @@ impl Cluster {
         self.dir.path()
     }
 
-    fn pd_address(&self) -> String {
-        format!("127.0.0.1:{}", self.pd.port)
+    /// The directory of all logs, configuration files and data directories.
+    pub fn dir(&self) -> &Path {
+        self.dir.path()
+    }
+
+    /// The data directory of a process.
+    pub fn data(&self, node: NodeId) -> PathBuf {
+        self.dir().join(&self[node].name)
+    }
+
+    fn with_role(&self, role: Role) -> &[Process] {
+        match role {
+            Role::Pd => &self.pds,
+            Role::Kv => &self.stores,
+            Role::Sql => &self.sql,
+        }
+    }
+
+    /// The processes that have a role.
+    pub fn of(&self, role: Role) -> impl Iterator<Item = NodeId> + use<> {
+        (0..self.with_role(role).len()).map(move |at| NodeId(role, at))
+    }
+
+    /// All processes, in start order: PD members, stores, SQL servers.
+    pub fn processes(&self) -> impl Iterator<Item = &Process> {
+        self.pds.iter().chain(&self.stores).chain(&self.sql)
+    }
+
+    pub fn pd_endpoints(&self) -> Vec<String> {
+        self.pds.iter().map(|pd| pd.address.to_string()).collect()
+    }
+
+    pub fn sql_addresses(&self) -> Vec<SocketAddr> {
+        self.sql.iter().map(|server| server.address).collect()
+    }
+
+    /// Two addresses for a process: `default_ports` on a new host of the network, or else free local ports.
+    fn allocate_addresses(&self, host: u8, default_ports: [u16; 2]) -> Result<[SocketAddr; 2]> {
+        let Some(network) = &self.network else { return Ok(ports::free()?.map(localhost)) };
+        network.add_host(host).map_err(anyhow::Error::msg)?;
+        Ok(default_ports.map(|port| SocketAddr::new(network.address(host), port)))
+    }
+
+    /// Adds a process without starting it.
+    fn define(&mut self, role: Role, name: &str, host: u8, address: SocketAddr, args: Vec<String>) -> NodeId {
+        let mut process = Process::new(self.dir(), name, address, args);
+        process.host = host;
+        if let Some(faults) = &self.faults {
+            faults.prepare(&mut process, self.network.as_ref());
+        }
+        let processes = match role {
+            Role::Pd => &mut self.pds,
+            Role::Kv => &mut self.stores,
+            Role::Sql => &mut self.sql,
+        };
+        processes.push(process);
+        NodeId(role, processes.len() - 1)
+    }
+
+    fn define_pds(&mut self, count: usize) -> Result<()> {
+        let mut members = Vec::new();
+        for host in 1..=u8::try_from(count)? {
+            members.push((format!("pd-{host}"), host, self.allocate_addresses(host, [2379, 2380])?));
+        }
+        let urls: Vec<_> =
+            members.iter().map(|(name, _, [_, peer])| format!("{name}=http://{peer}")).collect();
+        for (name, host, [client, peer]) in members {
+            let data = self.dir().join(&name).display().to_string();
+            let mut args = words(&["pd", "--name", &name, "--data-dir", &data]);
+            args.extend(words(&["--client-addr", &client.to_string(), "--peer-addr", &peer.to_string()]));
+            args.extend(words(&["--initial-cluster", &urls.join(",")]));
+            self.define(Role::Pd, &name, host, client, args);
+        }
+        Ok(())
+    }
+
+    /// Adds a store without starting it. `advertise` maps its port to the one that it advertises.
+    pub fn define_store(&mut self, advertise: impl FnOnce(u16) -> u16) -> Result<NodeId> {
+        let number = u8::try_from(self.stores.len() + 1)?;
+        let (name, host) = (format!("kv-{number}"), 10 + number);
+        let [address, status] = self.allocate_addresses(host, [20160, 20180])?;
+        let advertised = SocketAddr::new(address.ip(), advertise(address.port()));
+        let settings = self.dir().join(format!("{name}.toml"));
+        std::fs::write(&settings, &self.kv_settings)?;
+        let data = self.dir().join(&name).display().to_string();
+        let mut args = words(&["kv", "--config", &settings.display().to_string(), "--data-dir", &data]);
+        args.extend(words(&["--addr", &address.to_string(), "--advertise-addr", &advertised.to_string()]));
+        args.extend(words(&["--status-addr", &status.to_string(), "--pd", &self.pd_endpoints().join(",")]));
+        Ok(self.define(Role::Kv, &name, host, address, args))
+    }
+
+    fn define_sql(&mut self, settings: &str) -> Result<NodeId> {
+        let number = u8::try_from(self.sql.len() + 1)?;
+        let (name, host) = (format!("sql-{number}"), 20 + number);
+        let [address, status] = self.allocate_addresses(host, [4000, 10080])?;
+        let config = self.dir().join(format!("{name}.toml"));
+        std::fs::write(&config, settings)?;
+        let mut args = words(&["sql", "--config", &config.display().to_string()]);
+        args.extend(words(&["--addr", &address.to_string(), "--status-addr", &status.to_string()]));
+        args.extend(words(&["--pd", &self.pd_endpoints().join(",")]));
+        Ok(self.define(Role::Sql, &name, host, address, args))
     }
 
     /// One more store. `advertise`: the port that others are told, given its own.
     pub fn add_store(&mut self, advertise: impl FnOnce(u16) -> u16) -> Result<()> {
-        let ports: [u16; 2] = ports::free()?;
-        let name = format!("kv{}", self.stores.len() + 1);
-        let settings = self.dir.path().join("kv.toml");
-        std::fs::write(&settings, &self.kv_settings)?;
-        let data = self.dir.path().join(&name).display().to_string();
-        let mut args = words(&["kv", "--config", &settings.display().to_string(), "--data-dir", &data]);
-        args.extend(words(&["--addr", &format!("127.0.0.1:{}", ports[0])]));
-        args.extend(words(&["--advertise-addr", &format!("127.0.0.1:{}", advertise(ports[0]))]));
-        args.extend(words(&["--status-addr", &format!("127.0.0.1:{}", ports[1])]));
-        args.extend(words(&["--pd", &self.pd_address()]));
-        let store = Process::start(self.dir.path(), &name, ports[0], args)?;
-        self.stores.push(store);
-        Ok(())
+        let store = self.define_store(advertise)?;
+        self[store].spawn()?;
+        self[store].wait_ready()
     }
 
     /// One more SQL server.
@@ -188,17 +248,9 @@ impl Cluster {
 
     /// The same, with a file of settings.
     pub fn add_sql_configured(&mut self, settings: &str) -> Result<()> {
-        let ports: [u16; 2] = ports::free()?;
-        let name = format!("sql{}", self.sql.len() + 1);
-        let config = self.dir.path().join(format!("{name}.toml"));
-        std::fs::write(&config, settings)?;
-        let mut args = words(&["sql", "--config", &config.display().to_string()]);
-        args.extend(words(&["--addr", &format!("127.0.0.1:{}", ports[0])]));
-        args.extend(words(&["--status-addr", &format!("127.0.0.1:{}", ports[1])]));
-        args.extend(words(&["--pd", &self.pd_address()]));
-        let sql = Process::start(self.dir.path(), &name, ports[0], args)?;
-        self.sql.push(sql);
-        Ok(())
+        let server = self.define_sql(settings)?;
+        self[server].spawn()?;
+        self[server].wait_ready()
     }
 
     /// A connection to the first SQL server.
@@ -206,9 +258,17 @@ impl Cluster {
         crate::process::connect(self.sql[0].port, database).await
     }
 
+    /// Runs `rutile ctl` and returns its output, whether it succeeds or not.
+    pub fn ctl_output(&self, args: &[&str]) -> Result<Output> {
+        Ok(Command::new(binary()?)
+            .args(["ctl", "--pd", &self.pd_endpoints().join(",")])
+            .args(args)
+            .output()?)
+    }
+
     /// What `rutile ctl` prints; an error with what it says when it refuses.
     pub fn ctl(&self, args: &[&str]) -> Result<String> {
-        let output = Command::new(binary()?).args(["ctl", "--pd", &self.pd_address()]).args(args).output()?;
+        let output = self.ctl_output(args)?;
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim_end().to_owned();
         ensure!(output.status.success(), "{}", text(&output.stderr));
         Ok(text(&output.stdout))
@@ -217,7 +277,7 @@ impl Cluster {
     /// What `rutile ctl` says when nobody reads what it prints.
     pub fn ctl_unread(&self, args: &[&str]) -> Result<(ExitStatus, String)> {
         let mut command = Command::new(binary()?);
-        command.args(["ctl", "--pd", &self.pd_address()]).args(args);
+        command.args(["ctl", "--pd", &self.pd_endpoints().join(",")]).args(args);
         let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
         drop(child.stdout.take());
         let output = child.wait_with_output()?;
@@ -290,20 +350,5 @@ impl RegionLine {
             written: columns[8].parse()?,
             read: columns[9].parse()?,
         })
-    }
-}
-
-/// Waits until something holds; fails with its name when that takes too long.
-pub fn until(what: &str, mut holds: impl FnMut() -> Result<bool>) -> Result<()> {
-    let begun = Instant::now();
-    loop {
-        match holds() {
-            Ok(true) => return Ok(()),
-            Ok(false) => ensure!(begun.elapsed() < START_TIMEOUT, "in vain waited until {what}"),
-            // The placement driver or a region may be away for a moment.
-            Err(error) if begun.elapsed() >= START_TIMEOUT => return Err(error.context(what.to_owned())),
-            Err(_) => {}
-        }
-        std::thread::sleep(POLL);
     }
 }

@@ -2,13 +2,13 @@
 
 use std::net::SocketAddr;
 
-pub use rutile_tests::session::{Failure, Session};
+pub use crate::session::{Failure, Session};
 
 pub const PASSWORD: &str = "fault";
 
 /// A new connection, in `database` when it is not empty.
 pub async fn connect(address: SocketAddr, database: &str) -> Result<mysql_async::Conn, String> {
-    rutile_tests::session::connect(address, Some(PASSWORD), database).await
+    crate::session::connect(address, Some(PASSWORD), database).await
 }
 
 /// A client of the database `test`, at first at server `at`.

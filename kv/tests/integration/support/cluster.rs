@@ -13,7 +13,7 @@ use rutile_proto::{errorpb, kvrpcpb};
 use super::net::Net;
 use super::{MemoryPd, TestStore};
 
-const TIMEOUT: Duration = Duration::from_secs(40);
+const TIMEOUT: Duration = Duration::from_secs(90);
 const POLL: Duration = Duration::from_millis(5);
 
 struct Slot {

@@ -1,5 +1,4 @@
 //! A placement driver in memory, and a store over a directory, for tests.
-#![allow(dead_code)]
 
 pub mod cluster;
 pub mod net;
@@ -178,6 +177,28 @@ impl PdClient for MemoryPd {
     async fn gc_safe_point(&self) -> Result<Timestamp> {
         Ok(Timestamp::ZERO)
     }
+}
+
+/// Runs an async test alone in a child process, for tests that measure process-wide memory, CPU time or metrics.
+///
+/// The test binary is executed again with `--exact` and the name of the function that defines `test`, which must be
+/// an async block written in the test function itself.
+pub fn run_in_own_process<F: Future<Output = ()>>(test: F) {
+    const CHILD: &str = "RUTILE_ISOLATED_TEST";
+    if std::env::var_os(CHILD).is_some() {
+        return tokio::runtime::Runtime::new().unwrap().block_on(test);
+    }
+    // The type of an async block is named `crate::module::function::{{closure}}`.
+    let path = std::any::type_name::<F>().split("::").skip(1).take_while(|part| !part.starts_with('{'));
+    let name = path.collect::<Vec<_>>().join("::");
+    let mut command = std::process::Command::new(std::env::current_exe().unwrap());
+    let output =
+        command.args(["--exact", &name, "--nocapture", "--color=never"]).env(CHILD, "1").output().unwrap();
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    print!("{stdout}");
+    eprint!("{}", String::from_utf8_lossy(&output.stderr));
+    assert!(output.status.success(), "{name} failed in its child process: {}", output.status);
+    assert!(stdout.contains(" 1 passed;"), "no test is named {name}");
 }
 
 /// A configuration with small bounds for a directory.

@@ -81,13 +81,9 @@ impl Net {
         net
     }
 
-    /// Adds a filter; a name is used to remove it.
+    /// Adds a message filter. The name only labels it.
     pub fn filter(&self, name: &'static str, filter: impl Fn(&RaftMessage) -> Fate + Send + Sync + 'static) {
         self.0.filters.lock().push((name, Arc::new(filter)));
-    }
-
-    pub fn remove_filter(&self, name: &'static str) {
-        self.0.filters.lock().retain(|(n, _)| *n != name);
     }
 
     /// Nothing goes in or out of the stores.

@@ -1,18 +1,16 @@
 //! Expressions with the values that a real MySQL gave for them: `tests/golden/expressions/*.txt`, one `expression <tab> value` a line, where an
 //! error is `ERROR number`. Each is evaluated for one row, and again over a batch in which its constants are columns.
 
-#[path = "support/parser.rs"]
-mod parser;
-
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use arrow::datatypes::Schema;
 use arrow::record_batch::RecordBatch;
-use parser::{parse, parse_type};
 use rutile_expr::types::format::to_text;
 use rutile_expr::types::store::{self, Target};
 use rutile_expr::{Datum, Error, EvalContext, Expr, FieldType, OnBadValue, Result, SqlMode, array};
+
+use crate::parser::{parse, parse_type};
 
 fn context() -> EvalContext {
     EvalContext { sql_mode: SqlMode::DEFAULT, now_micros: 1_704_067_200_000_000, ..EvalContext::default() }

@@ -3,6 +3,7 @@
 use std::process::Command;
 
 use anyhow::{Result, ensure};
+use rutile_tests::limiter::{Permit, Weight};
 use rutile_tests::process::Playground;
 use rutile_tests::tools::{build_java, clients_dir, have, python, run};
 
@@ -45,6 +46,7 @@ fn tikv_client_python() -> Result<()> {
 
 #[test]
 fn connector_j() -> Result<()> {
+    let _permit = Permit::acquire(Weight::CpuHeavy);
     if !have("mvn") || !have("javac") {
         return Ok(());
     }
@@ -114,6 +116,7 @@ fn load_data_local() -> Result<()> {
 
 #[test]
 fn sysbench_read_write() -> Result<()> {
+    let _permit = Permit::acquire(Weight::CpuHeavy);
     if !have("sysbench") {
         return Ok(());
     }

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::{Result, ensure};
+use rutile_tests::limiter::{Permit, Weight};
 use rutile_tests::process::Playground;
 use rutile_tests::tools::{build_go, build_java, clients_dir, have, python, run};
 
@@ -36,6 +37,7 @@ fn active_record() -> Result<()> {
 
 #[test]
 fn gorm() -> Result<()> {
+    let _permit = Permit::acquire(Weight::CpuHeavy);
     if !have("go") {
         return Ok(());
     }
@@ -45,6 +47,7 @@ fn gorm() -> Result<()> {
 
 #[test]
 fn hibernate() -> Result<()> {
+    let _permit = Permit::acquire(Weight::CpuHeavy);
     if !have("mvn") || !have("javac") {
         return Ok(());
     }

@@ -3,6 +3,7 @@
 use std::process::Command;
 
 use anyhow::{Result, ensure};
+use rutile_tests::limiter::{Permit, Weight};
 use rutile_tests::process::Playground;
 use rutile_tests::tools::{build_go, build_java, have, run};
 use tikv_client::{RawClient, TransactionClient, TransactionOptions};
@@ -98,6 +99,7 @@ async fn conflicting_writers() -> Result<()> {
 
 #[test]
 fn go_client() -> Result<()> {
+    let _permit = Permit::acquire(Weight::CpuHeavy);
     if !have("go") {
         return Ok(());
     }
@@ -112,6 +114,7 @@ fn go_client() -> Result<()> {
 
 #[test]
 fn java_client() -> Result<()> {
+    let _permit = Permit::acquire(Weight::CpuHeavy);
     if !have("mvn") || !have("javac") {
         return Ok(());
     }

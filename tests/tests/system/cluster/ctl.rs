@@ -1,7 +1,8 @@
 //! `rutile ctl` against a cluster of processes: everything that it can change, once.
 
 use anyhow::{Context, Result, ensure};
-use rutile_tests::cluster::{Cluster, until};
+use rutile_tests::cluster::Cluster;
+use rutile_tests::wait::until;
 
 const SCHEDULERS: [&str; 5] =
     ["balance-leader", "balance-region", "balance-hot-region", "merge-checker", "replica-checker"];

@@ -1,54 +1,31 @@
 //! Three placement drivers as processes: killed, paused, started again, and refused when they do not belong together.
 
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Command, Output};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
+use nix::sys::signal::Signal;
 use rutile_client::Client;
 use rutile_proto::ids::Timestamp;
-
-const BINARY: &str = env!("CARGO_BIN_EXE_rutile");
-
-struct Process(Child);
-
-impl Process {
-    fn signal(&self, signal: Signal) {
-        kill(Pid::from_raw(self.0.id() as i32), signal).unwrap();
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        drop(self.0.kill());
-        drop(self.0.wait());
-    }
-}
+use rutile_tests::cluster::Cluster;
+use rutile_tests::limiter::{Permit, Weight};
+use rutile_tests::process::binary;
+use rutile_tests::wait::until_async;
 
 /// Members `pd-1` to `pd-3`.
 struct Group {
-    dir: tempfile::TempDir,
+    cluster: Cluster,
     clients: Vec<String>,
     peers: Vec<String>,
-    processes: Vec<Option<Process>>,
 }
 
 impl Group {
     fn start() -> Self {
-        let ports: [u16; 6] = rutile_tests::ports::free().unwrap();
-        let address = |i: usize| format!("127.0.0.1:{}", ports[i]);
-        let mut group = Group {
-            dir: tempfile::tempdir().unwrap(),
-            clients: (0..3).map(address).collect(),
-            peers: (3..6).map(address).collect(),
-            processes: (0..3).map(|_| None).collect(),
-        };
-        for at in 0..3 {
-            group.start_member(at);
-        }
-        group
+        let cluster = Cluster::with_pds(3).unwrap();
+        let peer = |args: &[String]| args.iter().skip_while(|arg| *arg != "--peer-addr").nth(1).cloned();
+        let peers = cluster.pds.iter().map(|pd| peer(&pd.args).unwrap()).collect();
+        Group { clients: cluster.pd_endpoints(), peers, cluster }
     }
 
     fn members(&self) -> String {
@@ -58,11 +35,11 @@ impl Group {
     }
 
     fn data(&self, at: usize) -> PathBuf {
-        self.dir.path().join(format!("pd-{}", at + 1))
+        self.cluster.dir().join(format!("pd-{}", at + 1))
     }
 
     fn command(&self, at: usize, data: &Path, members: &str) -> Command {
-        let mut command = Command::new(BINARY);
+        let mut command = Command::new(binary().unwrap());
         command
             .args(["pd", "--name", &format!("pd-{}", at + 1), "--initial-cluster", members])
             .args(["--client-addr", &self.clients[at], "--peer-addr", &self.peers[at]])
@@ -71,58 +48,37 @@ impl Group {
         command
     }
 
-    fn start_member(&mut self, at: usize) {
-        let mut command = self.command(at, &self.data(at), &self.members());
-        let child = command.stdout(Stdio::null()).spawn().unwrap();
-        self.processes[at] = Some(Process(child));
+    fn start_member(&self, at: usize) {
+        self.cluster.pds[at].spawn().unwrap();
     }
 
-    fn kill_member(&mut self, at: usize) {
-        self.processes[at] = None;
-    }
-
-    fn ctl(&self, args: &[&str]) -> Output {
-        Command::new(BINARY).args(["ctl", "--pd", &self.clients.join(",")]).args(args).output().unwrap()
+    fn kill_member(&self, at: usize) {
+        self.cluster.pds[at].kill();
     }
 
     /// Index of the member that leads, as the members that run say.
     async fn leader(&self) -> usize {
         let mut leader = None;
-        wait_until("a member leads", || {
-            let text = String::from_utf8(self.ctl(&["members"]).stdout).unwrap();
+        until_async("a member leads", async || {
+            let text = String::from_utf8(self.cluster.ctl_output(&["members"])?.stdout).unwrap();
             let named = text.lines().find(|line| line.contains("\tleader\t")).map(str::to_owned);
             leader = named.and_then(|line| self.clients.iter().position(|client| line.contains(client)));
-            leader.is_some_and(|at| self.processes[at].is_some())
+            Ok(leader.is_some_and(|at| self.cluster.pds[at].runs()))
         })
-        .await;
+        .await
+        .unwrap();
         leader.unwrap()
     }
 
     async fn client(&self) -> Client {
-        let connected = async {
-            loop {
-                match Client::connect(&self.clients).await {
-                    Ok(client) => return client,
-                    Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
-                }
-            }
-        };
-        tokio::time::timeout(Duration::from_secs(30), connected).await.expect("a member can be reached")
+        self.cluster.client().await
     }
-}
-
-async fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
-    let waited = async {
-        while !holds() {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(30), waited).await.unwrap_or_else(|_| panic!("never: {what}"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_killed_leader_costs_less_than_three_seconds() {
-    let mut group = Group::start();
+    let _permit = Permit::acquire(Weight::TimingSensitive);
+    let group = Group::start();
     let client = Arc::new(group.client().await);
     let mut last = client.timestamp().await.unwrap();
     for round in 0..3 {
@@ -136,8 +92,7 @@ async fn a_killed_leader_costs_less_than_three_seconds() {
         assert!(next > last, "round {round}: {next} after {last}");
         last = next;
         group.start_member(leader);
-        let client_address = group.clients[leader].clone();
-        wait_until("the member is back", || std::net::TcpStream::connect(&client_address).is_ok()).await;
+        group.cluster.pds[leader].wait_ready().unwrap();
     }
 }
 
@@ -145,7 +100,7 @@ async fn a_killed_leader_costs_less_than_three_seconds() {
 /// was asked for.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn timestamps_increase_over_killed_and_paused_leaders() {
-    let mut group = Group::start();
+    let group = Group::start();
     let newest = Arc::new(newest::Newest::default());
     let stop = Arc::new(std::sync::atomic::AtomicBool::new(false));
     let mut askers = Vec::new();
@@ -171,13 +126,15 @@ async fn timestamps_increase_over_killed_and_paused_leaders() {
         if round % 2 == 0 {
             group.kill_member(leader);
         } else {
-            group.processes[leader].as_ref().unwrap().signal(Signal::SIGSTOP);
+            group.cluster.pds[leader].signal(Signal::SIGSTOP).unwrap();
         }
-        wait_until("timestamps go on", || newest.get() > Timestamp(seen.0 + (1 << 18))).await;
+        until_async("timestamps go on", async || Ok(newest.get() > Timestamp(seen.0 + (1 << 18))))
+            .await
+            .unwrap();
         if round % 2 == 0 {
             group.start_member(leader);
         } else {
-            group.processes[leader].as_ref().unwrap().signal(Signal::SIGCONT);
+            group.cluster.pds[leader].signal(Signal::SIGCONT).unwrap();
         }
     }
     stop.store(true, std::sync::atomic::Ordering::Relaxed);
@@ -188,7 +145,7 @@ async fn timestamps_increase_over_killed_and_paused_leaders() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_that_do_not_belong_are_refused_with_one_line() {
-    let mut group = Group::start();
+    let group = Group::start();
     group.client().await.timestamp().await.unwrap();
     let refused = |output: Output| {
         let text = String::from_utf8(output.stderr).unwrap();
@@ -203,11 +160,11 @@ async fn members_that_do_not_belong_are_refused_with_one_line() {
     let text = refused(group.command(victim, &group.data(victim), &other).output().unwrap());
     assert!(text.contains("127.0.0.1:1") && text.contains("was made for"), "{text}");
     // Another list than the other members have.
-    let fresh = group.dir.path().join("fresh");
+    let fresh = group.cluster.dir().join("fresh");
     let text = refused(group.command(victim, &fresh, &other).output().unwrap());
     assert!(text.contains("initial-cluster"), "{text}");
     // The member lost its directory.
-    let lost = group.dir.path().join("lost");
+    let lost = group.cluster.dir().join("lost");
     let text = refused(group.command(victim, &lost, &group.members()).output().unwrap());
     assert!(text.contains("another data directory"), "{text}");
     // Not one of them at all, and with its own directory it comes back.
@@ -215,8 +172,7 @@ async fn members_that_do_not_belong_are_refused_with_one_line() {
     let text = refused(group.command(0, &fresh, &two).output().unwrap());
     assert!(text.contains("1, 3 or 5"), "{text}");
     group.start_member(victim);
-    let address = group.clients[victim].clone();
-    wait_until("the member is back", || std::net::TcpStream::connect(&address).is_ok()).await;
+    group.cluster.pds[victim].wait_ready().unwrap();
 }
 
 /// The largest timestamp that any task saw.

@@ -5,7 +5,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use mysql_async::Conn;
 use mysql_async::prelude::Queryable;
-use rutile_tests::cluster::{Cluster, until};
+use rutile_tests::cluster::Cluster;
+use rutile_tests::wait::until;
 
 /// Tables `d.a` and `d.b` with rows 1 to 3, led from different stores.
 async fn two_tables(cluster: &Cluster, conn: &mut Conn) -> Result<()> {

@@ -5,7 +5,9 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use rand::RngCore;
 use rutile_client::{Client, KeyRange, TxnOptions};
-use rutile_tests::cluster::{Cluster, Process, until};
+use rutile_tests::cluster::Cluster;
+use rutile_tests::process::Process;
+use rutile_tests::wait::until;
 
 /// Time for several heartbeats of each region, and for many looks of the placement driver.
 const WATCHED: Duration = Duration::from_secs(5);
@@ -20,7 +22,7 @@ fn bounds(cluster: &Cluster) -> Result<usize> {
 /// A region for each name, on two stores: of one alone nothing is scheduled.
 async fn divided() -> Result<(Cluster, Client)> {
     let cluster = Cluster::with_stores(2)?;
-    let client = Client::connect(&[format!("127.0.0.1:{}", cluster.pd.port)]).await?;
+    let client = Client::connect(&[format!("127.0.0.1:{}", cluster.pds[0].port)]).await?;
     for name in NAMES {
         client.split_region(name.as_bytes()).await?;
     }

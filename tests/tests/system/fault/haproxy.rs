@@ -4,10 +4,11 @@ use std::net::SocketAddr;
 use std::process::{Child, Command, Stdio};
 use std::time::Instant;
 
-use crate::harness::cluster::{Cluster, Plan};
-use crate::harness::process::Role;
-use crate::harness::{setting, skip, sql, until};
-use crate::load::Load;
+use rutile_tests::cluster::{Cluster, NodeId, Plan, Role, sql};
+use rutile_tests::tools::{setting, skip};
+use rutile_tests::wait::eventually;
+
+use super::load::Load;
 
 /// A running HAProxy; killed when dropped.
 struct Proxy {
@@ -48,15 +49,16 @@ async fn clients_behind_haproxy_go_on_when_a_server_dies() {
     if let Err(error) = Command::new("haproxy").arg("-v").output() {
         return skip("SQL servers behind HAProxy", &format!("haproxy: {error}; `make setup` installs it"));
     }
-    let cluster = Cluster::start(Plan { pds: 1, ..Plan::default() }).await;
+    let cluster = Cluster::launch(Plan { pds: 1, ..Plan::default() }).await;
     cluster.query("CREATE USER 'haproxy_check'@'%'").await;
     let proxy = Proxy::start(&cluster.sql_addresses());
-    until("the proxy lets clients in", || async { sql::connect(proxy.address, "test").await.is_ok() }).await;
+    eventually("the proxy lets clients in", || async { sql::connect(proxy.address, "test").await.is_ok() })
+        .await;
     let load = Load::start(&cluster, &[proxy.address], 0).await;
-    let servers: Vec<usize> = cluster.of(Role::Sql).collect();
+    let servers: Vec<NodeId> = cluster.of(Role::Sql).collect();
     for round in 0..setting("KILLS", 2) as usize {
         let victim = servers[round % servers.len()];
-        cluster.processes[victim].kill();
+        cluster[victim].kill();
         let took = load.goes_on(Instant::now()).await;
         let failures = load.take_failures();
         println!(
@@ -64,9 +66,9 @@ async fn clients_behind_haproxy_go_on_when_a_server_dies() {
             took.as_millis(),
             failures.len()
         );
-        cluster.processes[victim].start();
-        let address = cluster.processes[victim].address;
-        until("the server is back", || async { sql::connect(address, "").await.is_ok() }).await;
+        cluster[victim].spawn().unwrap();
+        let address = cluster[victim].address;
+        eventually("the server is back", || async { sql::connect(address, "").await.is_ok() }).await;
     }
     load.check(&cluster).await;
     cluster.assert_sound();

@@ -6,11 +6,10 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use rutile_tests::cluster::Cluster;
+use rutile_tests::cluster::sql::{Failure, Session, session};
+use rutile_tests::wait::{TIMEOUT, eventually};
 use tokio::task::JoinHandle;
-
-use crate::harness::cluster::Cluster;
-use crate::harness::sql::{Failure, Session, session};
-use crate::harness::{PATIENCE, until};
 
 /// Clients that write at the same time.
 pub const WRITERS: usize = 8;
@@ -61,7 +60,7 @@ impl Load {
             let writer = Arc::clone(&load).write(w, session(servers, w));
             load.tasks.lock().push(tokio::spawn(writer));
         }
-        until("every writer writes", || async { load.latest.iter().all(|l| l.lock().is_some()) }).await;
+        eventually("every writer writes", || async { load.latest.iter().all(|l| l.lock().is_some()) }).await;
         load
     }
 
@@ -94,7 +93,7 @@ impl Load {
     /// How long after `from` every writer had a statement acknowledged that it began later.
     pub async fn goes_on(&self, from: Instant) -> Duration {
         let mut first: Vec<Option<Instant>> = vec![None; WRITERS];
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while first.iter().any(Option::is_none) {
             assert!(Instant::now() < deadline, "writes do not go on; failures: {:?}", self.failures.lock());
             for (first, latest) in first.iter_mut().zip(&self.latest) {
@@ -109,7 +108,7 @@ impl Load {
     /// Every writer goes to its own server.
     pub async fn spread(&self, servers: usize) {
         self.round.fetch_add(1, Ordering::Relaxed);
-        until("every writer is at its own server", || async {
+        eventually("every writer is at its own server", || async {
             (0..WRITERS).all(|w| self.server[w].load(Ordering::Relaxed) == w % servers)
         })
         .await;

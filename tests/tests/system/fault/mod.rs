@@ -1,7 +1,6 @@
 //! Clusters of real processes that are killed, paused, cut off from each other and slowed down while clients work.
 
 mod haproxy;
-mod harness;
 mod kill;
 mod load;
 mod nemesis;

@@ -7,10 +7,6 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
-use crate::harness::cluster::Cluster;
-use crate::harness::network::CLIENTS;
-use crate::harness::process::Role;
-
 /// One kind of harm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
@@ -48,6 +44,8 @@ pub enum Fault {
 }
 
 use Fault::*;
+use rutile_tests::cluster::{Cluster, NodeId, Role};
+use rutile_tests::network::CLIENTS;
 
 const EVERYWHERE: [Fault; 8] =
     [KillStore, KillPd, KillPdLeader, KillSql, KillAll, PauseStore, PausePdLeader, PauseSql];
@@ -79,7 +77,7 @@ impl Nemesis {
         if cluster.network.is_some() {
             kinds.extend(NETWORK);
         }
-        if cluster.has_slow_disks {
+        if cluster.has_slow_disks() {
             kinds.push(SlowDisk);
         }
         Nemesis { rng: StdRng::seed_from_u64(seed), kinds, deck: vec![] }
@@ -135,30 +133,36 @@ impl Nemesis {
         };
         let how = match fault {
             KillStore | KillPd | KillPdLeader | KillSql => {
-                cluster.processes[victim].kill();
+                cluster[victim].kill();
                 "killed"
             }
             KillAll => {
-                cluster.processes.iter().for_each(|process| process.kill());
+                cluster.processes().for_each(|process| process.kill());
                 "everything killed"
             }
             PauseStore | PausePdLeader | PauseSql => {
-                cluster.processes[victim].signal(Signal::SIGSTOP);
+                cluster[victim].signal(Signal::SIGSTOP).unwrap();
                 "paused"
             }
             SlowDisk => {
-                std::fs::write(&cluster.processes[victim].sync_ms, "150").expect("a file is written");
+                std::fs::write(&cluster[victim].sync_ms, "150").expect("a file is written");
                 "slow disk"
             }
             _ => self.harm_network(cluster, fault, victim, other),
         };
-        format!("{fault:?} ({}, {how})", cluster.processes[victim].name)
+        format!("{fault:?} ({}, {how})", cluster[victim].name)
     }
 
-    fn harm_network(&mut self, cluster: &Cluster, fault: Fault, victim: usize, other: usize) -> &'static str {
+    fn harm_network(
+        &mut self,
+        cluster: &Cluster,
+        fault: Fault,
+        victim: NodeId,
+        other: NodeId,
+    ) -> &'static str {
         let network = cluster.network.as_ref().expect("chosen only with a network");
-        let host = |at: usize| cluster.processes[at].host;
-        let hosts = || cluster.processes.iter().map(|process| process.host).filter(|h| *h != host(victim));
+        let host = |at: NodeId| cluster[at].host;
+        let hosts = || cluster.processes().map(|process| process.host).filter(|h| *h != host(victim));
         match fault {
             CutStore => cluster.isolate(host(victim), false),
             IsolateStore | CutPdLeader => cluster.isolate(host(victim), true),
@@ -168,7 +172,7 @@ impl Nemesis {
             CutStoreFromPd => cluster.of(Role::Pd).for_each(|at| network.cut_both(host(victim), host(at))),
             Loss => {
                 let percent = self.rng.random_range(2..15);
-                cluster.processes.iter().for_each(|process| network.lose(process.host, percent));
+                cluster.processes().for_each(|process| network.lose(process.host, percent));
                 return "packets lost";
             }
             Delay => return network.delay(host(victim), self.rng.random_range(10..80)),

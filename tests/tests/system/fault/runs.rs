@@ -1,15 +1,15 @@
 //! Runs of faults while clients work, and whether the checks find mistakes.
 //!
 //! So many faults, and as many more as fit in the time:
-//! `FAULTS=200 FAULT_SECONDS=3600 FAULT_SEED=7 cargo test --release --workspace --test fault -- clients_see --nocapture`
+//! `FAULTS=200 FAULT_SECONDS=3600 FAULT_SEED=7 cargo test --release --workspace --test system -- clients_see --nocapture`
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use crate::harness::cluster::{Cluster, Plan};
-use crate::harness::process::Role;
-use crate::harness::setting;
-use crate::nemesis::{Fault, Nemesis};
-use crate::workload::{Mistake, Work};
+use rutile_tests::cluster::{Cluster, NodeId, Plan, Role};
+use rutile_tests::tools::setting;
+
+use super::nemesis::{Fault, Nemesis};
+use super::workload::{Mistake, Work};
 
 /// Small regions, so that they split while faults happen; logs are short, so that stores that were away need snapshots.
 const SMALL: &str = "region-size-max = '256KiB'\nregion-split-size = '128KiB'\nsplit-check-diff = '32KiB'\n\
@@ -29,7 +29,7 @@ fn seed() -> u64 {
 async fn clients_see_no_fault() {
     let (faults, seed) = (setting("FAULTS", 8), seed());
     let longest = Duration::from_secs(setting("FAULT_SECONDS", 0));
-    let cluster = Cluster::start(plan()).await;
+    let cluster = Cluster::launch(plan()).await;
     let work = Work::start(&cluster, Mistake::None).await;
     println!("FAULT_SEED={seed}");
     let mut nemesis = Nemesis::new(&cluster, seed);
@@ -57,7 +57,7 @@ async fn clients_see_no_fault() {
 
 /// A run with a mistake in it; answers what was found.
 async fn found(mistake: Mistake, faults: &[Fault]) -> Vec<String> {
-    let cluster = Cluster::start(Plan { pds: 1, raft_config: SMALL, ..Plan::default() }).await;
+    let cluster = Cluster::launch(Plan { pds: 1, raft_config: SMALL, ..Plan::default() }).await;
     let work = Work::start(&cluster, mistake).await;
     let mut nemesis = Nemesis::new(&cluster, 1).only(faults);
     for _ in faults {
@@ -88,17 +88,17 @@ async fn the_checks_find_mistakes_of_clients() {
 /// Disks that lie about their syncs: after a power loss two stores have the state of some time before.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_checks_find_disks_that_lose_what_was_synced() {
-    let cluster = Cluster::start(Plan { pds: 1, ..Plan::default() }).await;
+    let cluster = Cluster::launch(Plan { pds: 1, ..Plan::default() }).await;
     let work = Work::start(&cluster, Mistake::None).await;
     work.goes_on().await;
-    let victims: Vec<usize> = cluster.of(Role::Kv).take(2).collect();
+    let victims: Vec<NodeId> = cluster.of(Role::Kv).take(2).collect();
     let copy = |from: &std::path::Path, to: &std::path::Path| {
         drop(std::fs::remove_dir_all(to));
         let copied = std::process::Command::new("cp").arg("-a").args([from, to]).status();
         assert!(copied.expect("cp runs").success());
     };
-    let stash = |at: usize| cluster.data(at).with_extension("stash");
-    let kill_stores = || cluster.of(Role::Kv).for_each(|at| cluster.processes[at].kill());
+    let stash = |at: NodeId| cluster.data(at).with_extension("stash");
+    let kill_stores = || cluster.of(Role::Kv).for_each(|at| cluster[at].kill());
     kill_stores();
     victims.iter().for_each(|at| copy(&cluster.data(*at), &stash(*at)));
     cluster.heal().await;
@@ -107,9 +107,9 @@ async fn the_checks_find_disks_that_lose_what_was_synced() {
     victims.iter().for_each(|at| copy(&stash(*at), &cluster.data(*at)));
     // The store that lost nothing would still lead them to the right state.
     let third = cluster.of(Role::Kv).nth(2).expect("three stores");
-    victims.iter().for_each(|at| cluster.processes[*at].start());
+    victims.iter().for_each(|at| cluster[*at].spawn().unwrap());
     work.goes_on().await;
-    cluster.processes[third].start();
+    cluster[third].spawn().unwrap();
     let wrong = work.check().await;
     assert_found(&wrong, "acknowledged");
 }

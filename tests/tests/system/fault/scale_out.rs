@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use crate::harness::cluster::{Cluster, Plan};
-use crate::harness::{setting, until};
-use crate::load::Load;
+use rutile_tests::cluster::{Cluster, Plan};
+use rutile_tests::tools::setting;
+use rutile_tests::wait::eventually;
+
+use super::load::Load;
 
 const SMALL: &str = "region-size-max = '192KiB'\nregion-split-size = '96KiB'\nsplit-check-diff = '32KiB'\n";
 /// Bytes of a row.
@@ -24,7 +26,7 @@ async fn is_spread(cluster: &Cluster, stores: usize) -> bool {
 
 /// No region has fewer than three replicas that vote, at any time.
 async fn assert_none_missing(cluster: &Cluster) {
-    for region in cluster.regions().await {
+    for region in cluster.region_infos().await {
         assert!(region.voting.len() >= 3, "a replica is missing: {region:?}");
     }
 }
@@ -37,17 +39,17 @@ fn show(what: &str, counts: &BTreeMap<u64, (i64, i64)>, begun: Instant) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_fourth_store_takes_its_share_and_leaves_without_a_missing_replica() {
-    let mut cluster = Cluster::start(Plan { raft_config: SMALL, ..Plan::default() }).await;
+    let mut cluster = Cluster::launch(Plan { raft_config: SMALL, ..Plan::default() }).await;
     let load = Load::start(&cluster, &cluster.sql_addresses(), ROW).await;
     let regions = setting("SCALE_OUT_REGIONS", 40) as usize;
-    until("there are many regions", || async { cluster.regions().await.len() >= regions }).await;
+    eventually("there are many regions", || async { cluster.region_infos().await.len() >= regions }).await;
     load.go_slowly();
     cluster.recovers(3).await;
 
     let begun = Instant::now();
-    let added = cluster.add_store();
-    cluster.processes[added].start();
-    until("four stores are even", || async {
+    let added = cluster.define_store(|port| port).unwrap();
+    cluster[added].spawn().unwrap();
+    eventually("four stores are even", || async {
         assert_none_missing(&cluster).await;
         is_spread(&cluster, 4).await
     })
@@ -56,16 +58,16 @@ async fn a_fourth_store_takes_its_share_and_leaves_without_a_missing_replica() {
 
     let id = cluster.store_id(added).await.expect("the store is known");
     let begun = Instant::now();
-    let answer = cluster.ctl(&["store", "decommission", &id.to_string()]);
+    let answer = cluster.ctl_output(&["store", "decommission", &id.to_string()]).unwrap();
     assert!(answer.status.success(), "{answer:?}");
-    until("the store is empty", || async {
+    eventually("the store is empty", || async {
         assert_none_missing(&cluster).await;
-        let progress = cluster.ctl(&["store", "progress", &id.to_string()]);
+        let progress = cluster.ctl_output(&["store", "progress", &id.to_string()]).unwrap();
         String::from_utf8_lossy(&progress.stdout).contains("Tombstone")
     })
     .await;
-    cluster.processes[added].kill();
-    assert!(cluster.regions().await.iter().all(|region| !region.voting.contains(&id)));
+    cluster[added].kill();
+    assert!(cluster.region_infos().await.iter().all(|region| !region.voting.contains(&id)));
     cluster.recovers(3).await;
     show("the fourth store is gone", &cluster.stores().await, begun);
     load.goes_on(Instant::now()).await;
@@ -74,7 +76,7 @@ async fn a_fourth_store_takes_its_share_and_leaves_without_a_missing_replica() {
     assert!(failures.is_empty(), "clients noticed: {failures:?}");
     // Two stores cannot hold three replicas.
     let first = *cluster.stores().await.keys().next().expect("three stores");
-    let refused = cluster.ctl(&["store", "decommission", &first.to_string()]);
+    let refused = cluster.ctl_output(&["store", "decommission", &first.to_string()]).unwrap();
     assert!(String::from_utf8_lossy(&refused.stderr).contains("cannot leave"), "{refused:?}");
     load.check(&cluster).await;
     cluster.assert_sound();

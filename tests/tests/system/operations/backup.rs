@@ -4,13 +4,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use rutile_tests::cluster::until;
+use rutile_tests::limiter::{Permit, Weight};
 use rutile_tests::ports;
 use rutile_tests::process::Playground;
+use rutile_tests::wait::until;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{JoinHandle, JoinSet};
 
-use crate::machines::{Aside, Machines, Shell, has, numbers, refused, source, sql};
+use super::machines::{Aside, Machines, Shell, has, numbers, refused, source, sql};
 
 /// An S3 server behind a link that can be cut.
 struct Bucket {
@@ -152,6 +153,7 @@ const SUMS: &str =
 
 #[test]
 fn any_moment_of_a_bank_comes_back_whatever_fails() -> Result<()> {
+    let _permit = Permit::acquire(Weight::CpuHeavy);
     let mut all = Machines::start(3)?;
     let (port, mut bucket, ended) = (all.sql[0].port, Bucket::start(&all.shell)?, AtomicBool::new(false));
     let bank = |statements: &str| sql(port, &format!("USE bank; SET time_zone = '+00:00'; {statements}"));

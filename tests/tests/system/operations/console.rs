@@ -1,12 +1,14 @@
 //! The console in a real browser. `CONSOLE_PICTURES=folder` keeps pictures of it, after `CONSOLE_SECONDS` of work.
 
 use anyhow::Result;
+use rutile_tests::limiter::{Permit, Weight};
 use rutile_tests::tools;
 
-use crate::machines::{Machines, source};
+use super::machines::{Machines, source};
 
 #[test]
 fn shows_what_happens_on_all_servers() -> Result<()> {
+    let _permit = Permit::acquire(Weight::CpuHeavy);
     if !tools::have("chromium") {
         return Ok(());
     }

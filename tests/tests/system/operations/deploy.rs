@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 
-use crate::machines::{Machines, Shell, has, refused, source, sql};
+use super::machines::{Machines, Shell, has, refused, source, sql};
 
 #[test]
 fn kubernetes_and_the_binary_understand_the_manifests() -> Result<()> {

@@ -1,11 +1,12 @@
 //! Moving in from a running MariaDB, and from a MySQL given as `MYSQL_PEER=127.0.0.1:port`.
 
 use anyhow::{Result, ensure};
-use rutile_tests::cluster::until;
+use rutile_tests::limiter::{Permit, Weight};
 use rutile_tests::ports;
 use rutile_tests::process::Playground;
+use rutile_tests::wait::until;
 
-use crate::machines::{Aside, Shell, has, source, sql};
+use super::machines::{Aside, Shell, has, source, sql};
 
 fn moves_in(shell: &Shell, from: u16) -> Result<()> {
     let mut db = Playground::start()?;
@@ -52,6 +53,7 @@ fn moves_in(shell: &Shell, from: u16) -> Result<()> {
 
 #[test]
 fn from_mariadb() -> Result<()> {
+    let _permit = Permit::acquire(Weight::Cluster);
     let (shell, [port]) = (Shell::new()?, ports::free()?);
     let common = "--no-defaults --user=$(id -un) --datadir=$PWD/maria --innodb-log-file-size=8M";
     shell.run(&format!("mariadb-install-db {common} --auth-root-authentication-method=normal"))?;

@@ -4,7 +4,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use anyhow::{Result, bail, ensure};
-use rutile_tests::cluster::{Process, until};
+use rutile_tests::limiter::{Permit, Weight};
+use rutile_tests::process::Process;
+use rutile_tests::wait::until;
 use rutile_tests::{ports, process, tools};
 
 /// A folder, and `rutile` on the PATH.
@@ -116,11 +118,13 @@ pub struct Machines {
     pub drivers: String,
     /// Has the folders `authority`, `node`, `admin` and `client`.
     pub shell: Shell,
+    _permit: Permit,
 }
 
 impl Machines {
     /// Garbage is collected within seconds.
     pub fn start(count: usize) -> Result<Machines> {
+        let permit = Permit::acquire(Weight::Cluster);
         let shell = Shell::new()?;
         shell.run("rutile cert ca; rutile cert node node 127.0.0.1; rutile cert admin admin; rutile cert client client")?;
         let store = "[gc]\npoll-interval = '500ms'\n[raft]\nstore-heartbeat-interval = '500ms'\nregion-heartbeat-interval = '1s'";
@@ -168,6 +172,7 @@ impl Machines {
             other_ports: ports.iter().map(|all| [all[3], all[4], all[5]]).collect(),
             drivers,
             shell,
+            _permit: permit,
         };
         machines.wait_for_replicas()?;
         Ok(machines)

@@ -6,13 +6,16 @@ use rutile_proto::metapb::Store;
 use rutile_proto::pdpb::pd_client::PdClient;
 use rutile_proto::pdpb::{BootstrapRequest, GetMembersRequest, PutStoreRequest, RequestHeader};
 use rutile_proto::release::Release;
-use rutile_tests::cluster::{Cluster, until};
+use rutile_tests::cluster::Cluster;
+use rutile_tests::limiter::{Permit, Weight};
 use rutile_tests::ports;
+use rutile_tests::wait::until;
 
-use crate::machines::{Machines, Shell, has, refused, source, sql, start};
+use super::machines::{Machines, Shell, has, refused, source, sql, start};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rolling_restart_costs_no_error_and_no_lock() -> Result<()> {
+    let _permit = Permit::acquire(Weight::TimingSensitive);
     use mysql_async::prelude::Queryable;
     let mut all = Machines::start(3)?;
     let port = all.sql[0].port;
@@ -146,7 +149,7 @@ fn data_and_backups_of_past_releases_open() -> Result<()> {
 #[tokio::test]
 async fn the_clusters_release_is_that_of_its_oldest_store_and_never_goes_back() -> Result<()> {
     let cluster = Cluster::start()?;
-    let mut pd = PdClient::connect(format!("http://127.0.0.1:{}", cluster.pd.port)).await?;
+    let mut pd = PdClient::connect(format!("http://127.0.0.1:{}", cluster.pds[0].port)).await?;
     let cluster_id = pd
         .get_members(GetMembersRequest::default())
         .await?

@@ -1,11 +1,12 @@
 //! What those do who run a cluster.
 
 mod backup;
-mod changes;
 mod console;
+mod containers;
 mod deploy;
-mod follow;
+mod import_follow;
 mod machines;
+mod maintenance;
+mod port_fuzz;
 mod security;
-mod strangers;
-mod tikv;
+mod tikv_compat;

@@ -1,9 +1,10 @@
 //! Nonsense at every port: no crash, no growth, no entry. `PORT_FUZZ_SECONDS` says for how long.
 
 use anyhow::{Context, Result, ensure};
-use rutile_tests::cluster::until;
+use rutile_tests::limiter::{Permit, Weight};
+use rutile_tests::wait::until;
 
-use crate::machines::{Machines, source, sql};
+use super::machines::{Machines, source, sql};
 
 /// For what a cluster at rest keeps in its memtables within an hour.
 const GROWTH_KB_MAX: u64 = 64 << 10;
@@ -20,6 +21,7 @@ fn size(pid: u32) -> Result<(u64, u64)> {
 
 #[test]
 fn nonsense_at_every_port_does_no_harm() -> Result<()> {
+    let _permit = Permit::acquire(Weight::CpuHeavy);
     let seconds: u64 = std::env::var("PORT_FUZZ_SECONDS").map_or(Ok(20), |seconds| seconds.parse())?;
     let all = Machines::start(3)?;
     let (mysql, [peer, status, console]) = (all.sql[0].port, all.other_ports[0]);

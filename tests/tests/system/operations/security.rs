@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 
-use crate::machines::{Machines, Shell, has, refused, sql};
+use super::machines::{Machines, Shell, has, refused, sql};
 
 /// The head and body of an answer; `who`: the folder of a certificate, if any.
 fn curl(shell: &Shell, who: &str, port: u16, path: &str) -> Result<String> {

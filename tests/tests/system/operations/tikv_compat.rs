@@ -18,13 +18,15 @@ use rutile_proto::release::Release;
 use rutile_proto::tikvpb::BatchCommandsRequest;
 use rutile_proto::tikvpb::batch_commands_request::request::Cmd;
 use rutile_proto::{meta_storagepb as meta, pdpb, resource_manager as resources};
-use rutile_tests::cluster::{Cluster, until};
+use rutile_tests::cluster::Cluster;
+use rutile_tests::limiter::{Permit, Weight};
+use rutile_tests::wait::until;
 use rutile_tests::{ports, process};
 use tonic::Status;
 use tonic::transport::Channel;
 use tower::ServiceExt;
 
-use crate::machines::{Shell, has, numbers, refused, source, sql, start};
+use super::machines::{Shell, has, numbers, refused, source, sql, start};
 
 static OFFENCES: Mutex<Vec<String>> = Mutex::new(Vec::new());
 /// Stores of a real cluster are not next door.
@@ -113,6 +115,7 @@ async fn proxy(port: u16, to: u16) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sql_runs_on_stores_of_another_make() -> Result<()> {
+    let _permit = Permit::acquire(Weight::Cluster);
     let (shell, [pd, own_pd, kv, own_kv, port]) = (Shell::new()?, ports::free()?);
     proxy(pd, own_pd).await?;
     proxy(kv, own_kv).await?;
@@ -178,7 +181,7 @@ async fn sql_runs_on_stores_of_another_make() -> Result<()> {
 #[tokio::test]
 async fn the_placement_driver_answers_what_tikv_asks() -> Result<()> {
     let cluster = Cluster::start()?;
-    let channel = rutile_net::endpoint(&format!("127.0.0.1:{}", cluster.pd.port))?.dial().await?;
+    let channel = rutile_net::endpoint(&format!("127.0.0.1:{}", cluster.pds[0].port))?.dial().await?;
     let mut pd = pdpb::pd_client::PdClient::new(channel.clone());
     let cluster_id = pd
         .get_members(pdpb::GetMembersRequest::default())

@@ -6,6 +6,7 @@ use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
+use rutile_tests::limiter::{Permit, Weight};
 use rutile_tests::{process, tools};
 
 const MACHINES: usize = 4;
@@ -176,6 +177,7 @@ fn blocks(readme: &str) -> Result<Vec<(Vec<usize>, String)>> {
 
 #[test]
 fn the_tour_of_three_machines_works_as_written() -> Result<()> {
+    let _permit = Permit::acquire(Weight::CpuHeavy);
     if !tools::have("ip") || !tools::have("mysql") {
         return Ok(());
     }

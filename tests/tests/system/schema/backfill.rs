@@ -1,6 +1,8 @@
 //! Indexes of tables of many regions: who fills them in, and how fast.
 
 use rutile_tests::cluster::Cluster;
+use rutile_tests::limiter::{Permit, Weight};
+use rutile_tests::wait::until_async;
 
 use super::jobs::{jobs, new_job};
 use super::*;
@@ -28,7 +30,8 @@ async fn filled() -> Result<(Cluster, Conn, Conn)> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_servers_fill_an_index_in() -> Result<()> {
-    let (mut cluster, mut conn, _) = filled().await?;
+    let _permit = Permit::acquire(Weight::CpuHeavy);
+    let (cluster, mut conn, _) = filled().await?;
     conn.query_drop("ALTER TABLE t ADD INDEX k (k)").await?;
     conn.query_drop("ALTER TABLE t ADD UNIQUE u (k, twice)").await?;
     ensure!(cluster.sql[1].log().contains("has filled in its share"), "{}", cluster.sql[1].log());
@@ -69,7 +72,7 @@ async fn limit(conn: &mut Conn, job: u64, rows_per_s: u64) -> Result<()> {
 
 /// A job is held to few rows a second, and stays so when its server is killed after so many rows; the next one has what was finished.
 async fn goes_on_where_it_was(change: &'static str, rows_per_s: u64, rows_before: u64) -> Result<()> {
-    let (mut cluster, _, mut conn) = filled().await?;
+    let (cluster, _, mut conn) = filled().await?;
     let (id, _) = slowly(&cluster, &mut conn, change, rows_per_s).await?;
     while new_job(&mut conn).await?.rows < rows_before {
         conn.query_drop("UPDATE t SET k = k - 100000 WHERE id IN (1, 30000)").await?;
@@ -91,6 +94,7 @@ async fn goes_on_where_it_was(change: &'static str, rows_per_s: u64, rows_before
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_speed_of_a_job_is_changed_while_it_runs() -> Result<()> {
+    let _permit = Permit::acquire(Weight::TimingSensitive);
     goes_on_where_it_was("ALTER TABLE t ADD INDEX k (k)", 1500, 6000).await
 }
 
@@ -115,12 +119,9 @@ async fn changes_outlast_an_outage_of_the_stores() -> Result<()> {
     wait_until(&mut holder, waits, 1).await?;
     cluster.stores[0].kill();
     ensure!(dropping.await?.is_err(), "the table is dropped");
-    let begun = Instant::now();
     let waits = "SELECT COUNT(*) FROM information_schema.processlist WHERE state LIKE '%to be tried again%'";
-    while holder.query_first(waits).await? != Some(1) {
-        ensure!(begun.elapsed() < Duration::from_secs(90), "the job does not say that it waits");
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+    until_async("the job waits for a retry", async || Ok(holder.query_first(waits).await? == Some(1)))
+        .await?;
     cluster.stores[0].restart()?;
     holder.query_drop("ROLLBACK").await?;
     limit(&mut conn, id, 0).await?;

@@ -1,5 +1,7 @@
 //! Jobs: who sees them, stops them, and goes on with them.
 
+use rutile_tests::limiter::{Permit, Weight};
+
 use super::*;
 
 /// A line of ADMIN SHOW DDL JOBS.
@@ -48,6 +50,7 @@ pub async fn new_job(conn: &mut Conn) -> Result<Job> {
 /// The server that adds an index is killed while it waits for a transaction: another one goes on with the change.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_change_whose_server_is_gone_goes_on() -> Result<()> {
+    let _permit = Permit::acquire(Weight::TimingSensitive);
     let mut db = Playground::start()?;
     let second = SqlServer::start(&db)?;
     let mut conn = db.connect("").await?;
@@ -88,6 +91,7 @@ async fn a_change_whose_server_is_gone_goes_on() -> Result<()> {
 /// that does it is killed: the next one goes on.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn changes_are_carried_on_by_another_server() -> Result<()> {
+    let _permit = Permit::acquire(Weight::CpuHeavy);
     let mut db = Playground::start()?;
     let mut conn = db.connect("").await?;
     conn.query_drop("CREATE DATABASE s").await?;

@@ -35,7 +35,7 @@ async fn write_some(client: &Client, rng: &mut StdRng) -> Result<BTreeSet<Vec<u8
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_changes_between_two_moments_are_those_that_were_made() -> Result<()> {
     let cluster = Cluster::with_stores(1)?;
-    let client = Client::connect(&[format!("127.0.0.1:{}", cluster.pd.port)]).await?;
+    let client = Client::connect(&[format!("127.0.0.1:{}", cluster.pds[0].port)]).await?;
     let mut rng = StdRng::seed_from_u64(1);
     // What has changed up to each moment, from the one before.
     let mut moments: Vec<(Timestamp, BTreeSet<Vec<u8>>)> = vec![(client.timestamp().await?, BTreeSet::new())];

@@ -3,6 +3,7 @@
 mod backfill;
 mod jobs;
 mod journal;
+mod soak;
 mod unique;
 mod waits;
 
@@ -13,6 +14,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use mysql_async::Conn;
 use mysql_async::prelude::Queryable;
+use rutile_tests::limiter::{Permit, Weight};
 use rutile_tests::process::{Playground, SqlServer};
 use tikv_client::TransactionClient;
 
@@ -127,6 +129,7 @@ async fn what_one_server_creates_another_can_use_at_once() -> Result<()> {
 /// Writers on two servers go on while indexes come and go.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn indexes_added_under_load_have_every_row() -> Result<()> {
+    let _permit = Permit::acquire(Weight::CpuHeavy);
     let mut db = Playground::start()?;
     let second = SqlServer::start(&db)?;
     let mut conn = db.connect("").await?;
@@ -243,9 +246,8 @@ async fn a_table_ends_after_the_transactions_that_use_it() -> Result<()> {
             writer.query_drop("INSERT INTO s.t VALUES (1)").await?;
             let mut changer = db.connect("").await?;
             let change = tokio::spawn(async move { changer.query_drop(ending).await });
-            let waiting = "SELECT COUNT(*) FROM information_schema.processlist WHERE info LIKE 'TRUNC%' OR info LIKE 'DROP%'";
+            let waiting = "SELECT COUNT(*) FROM information_schema.processlist WHERE state LIKE 'waiting for %' AND (info LIKE 'TRUNC%' OR info LIKE 'DROP%')";
             wait_until(&mut conn, waiting, 1).await?;
-            tokio::time::sleep(Duration::from_millis(50)).await;
             ensure!(!change.is_finished(), "{ending} did not wait for the transaction");
             // Who has the table already goes on; who comes now waits for the change.
             writer.query_drop("INSERT INTO s.t VALUES (2)").await?;
@@ -402,6 +404,7 @@ async fn disturb(mut conn: Conn, number: i64, rows: i64, stop: Arc<AtomicBool>) 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rows_are_stored_anew_while_others_write() -> Result<()> {
     const ROWS: i64 = 6000;
+    let _permit = Permit::acquire(Weight::CpuHeavy);
     let mut db = Playground::start()?;
     let second = SqlServer::start(&db)?;
     let mut conn = db.connect("").await?;

@@ -2,6 +2,9 @@
 
 use tokio::task::JoinHandle;
 
+use rutile_tests::limiter::{Permit, Weight};
+use rutile_tests::wait::until_async;
+
 use super::jobs::jobs;
 use super::*;
 
@@ -26,11 +29,7 @@ pub async fn begin(db: &Playground, statement: &str) -> Result<Conn> {
 }
 
 async fn wait_for_job(conn: &mut Conn, filter: &str) -> Result<()> {
-    let begun = Instant::now();
-    while jobs(conn, filter).await?.is_empty() {
-        ensure!(begun.elapsed() < Duration::from_secs(30), "no job with {filter}");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    until_async(&format!("a job has {filter}"), async || Ok(!jobs(conn, filter).await?.is_empty())).await?;
     // The record is written a moment before its server works with the new schema.
     tokio::time::sleep(Duration::from_millis(200)).await;
     Ok(())
@@ -58,6 +57,7 @@ fn is_duplicate(result: &mysql_async::Result<()>) -> bool {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_duplicate_that_is_committed_after_the_files_is_found() -> Result<()> {
+    let _permit = Permit::acquire(Weight::TimingSensitive);
     let mut db = Playground::start()?;
     let mut conn = numbered(&db, 3000).await?;
     let (mut writer, change) = open_during_fill(&db, "UPDATE s.t SET u = 900 WHERE id = 1").await?;
@@ -70,6 +70,7 @@ async fn a_duplicate_that_is_committed_after_the_files_is_found() -> Result<()> 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_value_that_moves_to_a_row_already_filled_in_keeps_its_entry() -> Result<()> {
+    let _permit = Permit::acquire(Weight::TimingSensitive);
     let mut db = Playground::start()?;
     let mut conn = numbered(&db, 1000).await?;
     let (mut holder, change) = open_during_fill(&db, "SELECT * FROM s.t WHERE id = 400 FOR UPDATE").await?;
@@ -85,6 +86,7 @@ async fn a_value_that_moves_to_a_row_already_filled_in_keeps_its_entry() -> Resu
 /// One writer makes an entry; another one, who only deletes entries, changes the value to one that has the same key.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_value_in_another_case_is_no_duplicate_of_itself() -> Result<()> {
+    let _permit = Permit::acquire(Weight::TimingSensitive);
     let mut db = Playground::start()?;
     let mut conn = numbered(&db, 1).await?;
     conn.query_drop("ALTER TABLE s.t MODIFY u VARCHAR(9)").await?;

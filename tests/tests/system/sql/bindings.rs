@@ -1,13 +1,11 @@
 //! Hints that are bound to a statement: seen by every SQL server, and there after a restart. Plans that are kept until there is a faster one.
 
-use std::time::{Duration, Instant};
-
 use anyhow::{Result, ensure};
 use mysql_async::Conn;
 use mysql_async::prelude::Queryable;
+use rutile_tests::limiter::{Permit, Weight};
 use rutile_tests::process::{Playground, SqlServer, connect};
-
-const PATIENCE: Duration = Duration::from_secs(60);
+use rutile_tests::wait::until_async;
 
 /// The steps of a statement's plan, and whether a binding decided it when it ran.
 async fn plan(conn: &mut Conn, sql: &str) -> Result<(String, bool)> {
@@ -83,20 +81,19 @@ async fn bindings_hold_everywhere_and_after_a_restart() -> Result<()> {
 
 /// How many new plans were slower, and how many were not, once there are so many of both.
 async fn judged(conn: &mut Conn, wanted: u64) -> Result<(u64, u64)> {
-    let begun = Instant::now();
-    loop {
-        let counts: Vec<(String, u64)> = conn.query("SHOW GLOBAL STATUS LIKE 'Rutile_plans%'").await?;
-        if counts[0].1 + counts[1].1 >= wanted {
-            return Ok((counts[0].1, counts[1].1));
-        }
-        ensure!(begun.elapsed() < PATIENCE, "{counts:?}");
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+    let mut counts: Vec<(String, u64)> = Vec::new();
+    until_async(&format!("{wanted} plans are verified"), async || {
+        counts = conn.query("SHOW GLOBAL STATUS LIKE 'Rutile_plans%'").await?;
+        Ok(counts[0].1 + counts[1].1 >= wanted)
+    })
+    .await?;
+    Ok((counts[0].1, counts[1].1))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_plan_has_to_be_faster() -> Result<()> {
     const QUERY: &str = "SELECT COUNT(n) FROM t WHERE flag = 'common'";
+    let _permit = Permit::acquire(Weight::TimingSensitive);
     let mut db = Playground::start()?;
     let mut conn = db.connect("").await?;
     for sql in [

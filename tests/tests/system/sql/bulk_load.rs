@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use mysql_async::Conn;
 use mysql_async::prelude::*;
+use rutile_tests::limiter::{Permit, Weight};
 use rutile_tests::process::Playground;
 
 const ROWS: u64 = 40_000;
@@ -38,6 +39,7 @@ async fn counts(conn: &mut Conn, table: &str) -> Result<(u64, u64)> {
 
 #[tokio::test]
 async fn a_killed_server_leaves_all_rows_or_none() -> Result<()> {
+    let _permit = Permit::acquire(Weight::CpuHeavy);
     let mut db = Playground::start()?;
     drop(prepare(&db).await?);
     for kill in 1..=KILLS {
@@ -68,6 +70,7 @@ async fn a_killed_server_leaves_all_rows_or_none() -> Result<()> {
 
 #[tokio::test]
 async fn rows_of_others_stay() -> Result<()> {
+    let _permit = Permit::acquire(Weight::CpuHeavy);
     let mut db = Playground::start()?;
     let mut conn = prepare(&db).await?;
     for round in 0..4 {

@@ -9,6 +9,7 @@ use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Row};
 use rutile_client::Client;
 use rutile_proto::codec;
+use rutile_tests::limiter::{Permit, Weight};
 use rutile_tests::process::Playground;
 
 const ROWS: i64 = 20_000;
@@ -126,6 +127,7 @@ fn number(info: &str, name: &str) -> Result<u64> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stores_compute_what_the_server_would() -> Result<()> {
+    let _permit = Permit::acquire(Weight::CpuHeavy);
     let db = Playground::start_with(&["--kv", "3"])?;
     let mut conn = db.connect("").await?;
     fill(&mut conn).await?;
@@ -175,6 +177,7 @@ async fn stores_compute_what_the_server_would() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_killed_query_stops_in_the_stores() -> Result<()> {
+    let _permit = Permit::acquire(Weight::CpuHeavy);
     let db = Playground::start()?;
     let mut conn = db.connect("").await?;
     fill(&mut conn).await?;
@@ -248,6 +251,7 @@ async fn plans_within_plans_are_measured() -> Result<()> {
 async fn repeated_scans_see_every_write() -> Result<()> {
     const WRITERS: i64 = 3;
     const DEADLOCK: u16 = 1213;
+    let _permit = Permit::acquire(Weight::CpuHeavy);
     let mut db = Playground::start()?;
     let mut conn = db.connect("").await?;
     fill(&mut conn).await?;

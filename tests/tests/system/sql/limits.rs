@@ -5,7 +5,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail, ensure};
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Error, Value};
+use rutile_tests::limiter::{Permit, Weight};
 use rutile_tests::process::{Playground, SqlServer};
+use rutile_tests::wait::until_async;
 
 const TOO_DEEP: u16 = 1436;
 const INTERRUPTED: u16 = 1317;
@@ -77,6 +79,7 @@ async fn results_of_functions_have_a_limit() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn deep_and_long_statements_work_or_are_refused() -> Result<()> {
+    let _permit = Permit::acquire(Weight::CpuHeavy);
     let mut db = Playground::start()?;
     let mut conn = db.connect("").await?;
     conn.query_drop("CREATE DATABASE b").await?;
@@ -136,6 +139,7 @@ async fn fill(conn: &mut Conn) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_statement_out_of_memory_ends_alone() -> Result<()> {
+    let _permit = Permit::acquire(Weight::CpuHeavy);
     let mut db = Playground::start()?;
     let (mut conn, mut other) = (db.connect("").await?, db.connect("").await?);
     fill(&mut conn).await?;
@@ -179,12 +183,21 @@ async fn a_statement_out_of_memory_ends_alone() -> Result<()> {
     db.stop()
 }
 
+/// Waits until connection `id` has started a statement, and then lets it get well into execution.
+async fn wait_until_executing(conn: &mut mysql_async::Conn, id: u32) -> Result<()> {
+    let query =
+        format!("SELECT COUNT(*) FROM information_schema.processlist WHERE id = {id} AND command = 'Query'");
+    until_async("the statement is running", async || Ok(conn.query_first(&query).await? == Some(1))).await?;
+    tokio::time::sleep(Duration::from_millis(300)).await;
+    Ok(())
+}
+
 /// Runs a statement that would take hours, and ends it by `stop` once it runs.
 async fn stopped(db: &Playground, sql: &'static str, stop: &str) -> Result<u16> {
     let (mut conn, mut other) = (db.connect("b").await?, db.connect("").await?);
     let id = conn.id();
     let running = tokio::spawn(async move { error_of(&mut conn, sql).await });
-    tokio::time::sleep(Duration::from_millis(300)).await;
+    wait_until_executing(&mut other, id).await?;
     let begun = Instant::now();
     other.query_drop(format!("{stop} {id}")).await?;
     let ended = running.await?;
@@ -203,6 +216,7 @@ const LONG: [&str; 5] = [
 
 #[tokio::test(flavor = "multi_thread")]
 async fn whatever_runs_can_be_stopped() -> Result<()> {
+    let _permit = Permit::acquire(Weight::TimingSensitive);
     let mut db = Playground::start()?;
     let mut conn = db.connect("").await?;
     fill(&mut conn).await?;
@@ -224,8 +238,9 @@ async fn whatever_runs_can_be_stopped() -> Result<()> {
     // A client that goes away takes its statement along.
     for sql in LONG {
         let mut gone = db.connect("b").await?;
+        let id = gone.id();
         let running = tokio::spawn(async move { gone.query_drop(sql).await });
-        tokio::time::sleep(Duration::from_millis(300)).await;
+        wait_until_executing(&mut conn, id).await?;
         running.abort();
         let _ = running.await;
         let begun = Instant::now();
@@ -283,6 +298,7 @@ fn resident_mib(pid: u32) -> Result<u64> {
 #[tokio::test(flavor = "multi_thread")]
 async fn long_rows_pass_through_and_their_memory_goes_back() -> Result<()> {
     const ROWS: usize = 8;
+    let _permit = Permit::acquire(Weight::CpuHeavy);
     let mut db = Playground::start()?;
     let server = SqlServer::start(&db)?;
     let mut conn = rutile_tests::process::connect(server.port, "").await?;
@@ -319,6 +335,7 @@ async fn long_rows_pass_through_and_their_memory_goes_back() -> Result<()> {
 /// All statements together stay within what the server may have, each far below its own quota.
 #[tokio::test(flavor = "multi_thread")]
 async fn all_statements_together_have_a_limit() -> Result<()> {
+    let _permit = Permit::acquire(Weight::CpuHeavy);
     let mut db = Playground::start_configured("[sql]\nmemory_quota_total_bytes = 100000000\n")?;
     let mut conns = Vec::new();
     for _ in 0..3 {

@@ -1,26 +1,23 @@
 //! What a server tells of its statements: the slow-query log, sums by digest, plans of other connections.
 
 use std::path::Path;
-use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Row};
 use rutile_tests::process::Playground;
-
-const PATIENCE: Duration = Duration::from_secs(30);
+use rutile_tests::wait::until_async;
 
 /// The log once this is in it.
 async fn log_with(path: &Path, text: &str) -> Result<String> {
-    let begun = Instant::now();
-    loop {
-        let log = std::fs::read_to_string(path).unwrap_or_default();
-        if log.contains(text) {
-            return Ok(log);
-        }
-        ensure!(begun.elapsed() < PATIENCE, "no {text:?} in {}:\n{log}", path.display());
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+    let mut log = String::new();
+    until_async(&format!("{} has {text:?}", path.display()), async || {
+        log = std::fs::read_to_string(path).unwrap_or_default();
+        Ok(log.contains(text))
+    })
+    .await
+    .map_err(|error| error.context(log.clone()))?;
+    Ok(log)
 }
 
 async fn run(conn: &mut Conn, statements: &[&str]) -> Result<()> {
@@ -153,14 +150,13 @@ async fn the_plan_of_a_running_statement_is_shown() -> Result<()> {
     let id = busy.id();
     let running = tokio::spawn(async move { busy.query_drop("SELECT SLEEP(60) FROM d.t").await });
     let explain = format!("EXPLAIN FORMAT=TREE FOR CONNECTION {id}");
-    let begun = Instant::now();
-    let plan: String = loop {
-        if let Ok(Some(plan)) = conn.query_first(&explain).await {
-            break plan;
-        }
-        ensure!(begun.elapsed() < PATIENCE, "no plan");
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    };
+    let mut plan: Option<String> = None;
+    until_async("the statement has a plan", async || {
+        plan = conn.query_first(&explain).await.ok().flatten();
+        Ok(plan.is_some())
+    })
+    .await?;
+    let plan = plan.unwrap_or_default();
     ensure!(plan.contains("scan on t"), "{plan}");
     conn.query_drop(format!("KILL {id}")).await?;
     drop(running.await?);

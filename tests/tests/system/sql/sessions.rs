@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use mysql_async::Conn;
 use mysql_async::prelude::Queryable;
+use rutile_tests::limiter::{Permit, Weight};
 use rutile_tests::process::{Playground, SqlServer, connect};
 
 const SLEEPERS: usize = 20;
@@ -25,6 +26,7 @@ async fn wait_for_state(conn: &mut mysql_async::Conn, state: &str, count: usize)
 /// Sleeping connections stop nobody, and KILL QUERY wakes each of them: its SLEEP answers 1.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sleepers_sleep_together_and_wake_when_killed() -> Result<()> {
+    let _permit = Permit::acquire(Weight::TimingSensitive);
     let mut db = Playground::start()?;
     let mut other = db.connect("").await?;
     let mut conns = Vec::new();

@@ -1,13 +1,11 @@
 //! What ANALYZE TABLE finds decides plans, in every SQL server of a cluster, and survives restarts.
 
-use std::time::{Duration, Instant};
-
 use anyhow::{Context, Result, ensure};
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Row};
 use rutile_tests::process::{Playground, SqlServer, connect};
+use rutile_tests::wait::until_async;
 
-const PATIENCE: Duration = Duration::from_secs(90);
 const RARE: &str = "SELECT n FROM d.t WHERE flag = 'rare'";
 const COMMON: &str = "SELECT n FROM d.t WHERE flag = 'common'";
 
@@ -47,15 +45,6 @@ async fn fill(conn: &mut Conn) -> Result<()> {
     Ok(())
 }
 
-async fn until(what: &str, mut holds: impl AsyncFnMut() -> Result<bool>) -> Result<()> {
-    let begun = Instant::now();
-    while !holds().await? {
-        ensure!(begun.elapsed() < PATIENCE, "not within {PATIENCE:?}: {what}");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-    Ok(())
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn skewed_values_get_plans_of_their_own_everywhere() -> Result<()> {
     let mut db = Playground::start()?;
@@ -76,7 +65,7 @@ async fn skewed_values_get_plans_of_their_own_everywhere() -> Result<()> {
         "{answer:?}"
     );
     ensure!(plans_differ(&mut conn).await?, "{}", plan(&mut conn, COMMON).await?);
-    until("the other server knows it", async || plans_differ(&mut elsewhere).await).await?;
+    until_async("the other server knows it", async || plans_differ(&mut elsewhere).await).await?;
 
     let cardinality = "SELECT index_name, seq_in_index, cardinality FROM information_schema.statistics \
                        WHERE table_schema = 'd' ORDER BY 1, 2";
@@ -90,7 +79,7 @@ async fn skewed_values_get_plans_of_their_own_everywhere() -> Result<()> {
 
     // What one server changes the other one counts.
     elsewhere.query_drop("DELETE FROM d.t WHERE id < 500").await?;
-    until("the first server knows of the change", async || {
+    until_async("the first server knows of the change", async || {
         let meta: Vec<Row> = conn.query("SHOW STATS_META WHERE Table_name = 't'").await?;
         let meta = meta.first().context("a table that was analyzed")?;
         let cell = |name: &str| meta.get::<u64, _>(name);
@@ -149,7 +138,7 @@ async fn tables_that_change_are_analyzed_unasked() -> Result<()> {
     let mut db = Playground::start()?;
     let mut conn = db.connect("").await?;
     fill(&mut conn).await?;
-    until("the plans differ", async || plans_differ(&mut conn).await).await?;
+    until_async("the plans differ", async || plans_differ(&mut conn).await).await?;
     drop(conn);
     db.stop()
 }

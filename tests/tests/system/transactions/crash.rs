@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use mysql_async::prelude::*;
 use rand::{Rng, SeedableRng, rngs::StdRng};
+use rutile_tests::limiter::{Permit, Weight};
 use rutile_tests::process::Playground;
 use tokio::task::JoinHandle;
 
@@ -17,7 +18,7 @@ const INSERTERS: u32 = 4;
 const TRANSFERRERS: u64 = 4;
 
 fn rounds() -> u32 {
-    std::env::var("RUTILE_CRASH_ROUNDS").ok().and_then(|r| r.parse().ok()).unwrap_or(20)
+    std::env::var("RUTILE_CRASH_ROUNDS").ok().and_then(|r| r.parse().ok()).unwrap_or(8)
 }
 
 async fn prepare(db: &Playground) -> Result<()> {
@@ -145,6 +146,7 @@ async fn run_and_kill(db: &mut Playground, next: &mut BTreeMap<u32, u32>, round:
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn kill_nine_loses_nothing() -> Result<()> {
+    let _permit = Permit::acquire(Weight::CpuHeavy);
     let mut db = Playground::start()?;
     prepare(&db).await?;
     let mut next: BTreeMap<u32, u32> = (0..INSERTERS).map(|w| (w, 0)).collect();

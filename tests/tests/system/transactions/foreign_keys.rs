@@ -8,6 +8,7 @@ use anyhow::{Result, ensure};
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Error};
 use rand::{Rng, SeedableRng};
+use rutile_tests::limiter::{Permit, Weight};
 use rutile_tests::process::{Playground, SqlServer, connect};
 
 const PARENTS: u32 = 20;
@@ -66,6 +67,7 @@ async fn work(port: u16, seed: u64, stop: Arc<AtomicBool>, next: Arc<AtomicU64>)
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_child_is_left_without_its_parent() -> Result<()> {
+    let _permit = Permit::acquire(Weight::CpuHeavy);
     let mut db = Playground::start()?;
     let mut conn = db.connect("").await?;
     for action in ["RESTRICT", "CASCADE", "SET NULL"] {

@@ -5,10 +5,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use mysql_async::prelude::Queryable;
 use rutile_tests::process::Playground;
+use rutile_tests::wait::until_async;
 use tikv_client::{Timestamp, TransactionClient, TransactionOptions};
 
 const SETTINGS: &str = "[sql]\ngc_life_time_seconds = 1\n[kv.gc]\npoll-interval = '50ms'\n";
-const PATIENCE: Duration = Duration::from_secs(30);
 
 /// Whether stores refuse to read at `ts`.
 async fn is_gone(kv: &TransactionClient, ts: &Timestamp) -> bool {
@@ -17,12 +17,7 @@ async fn is_gone(kv: &TransactionClient, ts: &Timestamp) -> bool {
 }
 
 async fn until_gone(kv: &TransactionClient, ts: &Timestamp) -> Result<()> {
-    let begun = Instant::now();
-    while !is_gone(kv, ts).await {
-        ensure!(begun.elapsed() < PATIENCE, "the safe point does not move");
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-    Ok(())
+    until_async("the safe point advances", async || Ok(is_gone(kv, ts).await)).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -77,11 +72,7 @@ async fn dropped_tables_stay_until_nobody_can_read_them() -> Result<()> {
     tokio::time::sleep(Duration::from_secs(3)).await;
     ensure!(stored_keys(&kv).await? >= 1500, "a transaction is open that could read them");
     reader.query_drop("COMMIT").await?;
-    let begun = Instant::now();
-    while stored_keys(&kv).await? >= 1000 {
-        ensure!(begun.elapsed() < PATIENCE, "the data of dropped tables stays");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    until_async("the dropped tables are deleted", async || Ok(stored_keys(&kv).await? < 1000)).await?;
     let count: Option<u64> = writer.query_first("SELECT COUNT(*) FROM g.c").await?;
     ensure!(count == Some(500), "{count:?}");
     drop((reader, writer));

@@ -7,6 +7,7 @@ use anyhow::{Context, Result, ensure};
 use mysql_async::Conn;
 use mysql_async::prelude::Queryable;
 use rutile_tests::process::Playground;
+use rutile_tests::wait::until_async;
 
 fn code(result: &std::result::Result<(), mysql_async::Error>) -> Option<u16> {
     match result {
@@ -204,7 +205,7 @@ async fn a_condition_is_judged_again_after_a_wait() -> Result<()> {
             second.query_drop(statement).await?;
             second.query_drop("COMMIT").await
         });
-        tokio::time::sleep(Duration::from_millis(150)).await;
+        wait_for_update(&db).await?;
         ensure!(!waiting.is_finished(), "{condition}: it did not wait");
         first.query_drop("COMMIT").await?;
         waiting.await??;
@@ -231,7 +232,7 @@ async fn read_committed_keeps_no_lock_of_rows_that_do_not_match() -> Result<()> 
         second.query_drop("UPDATE t SET n = 1 WHERE k = 1").await?;
         Ok::<_, mysql_async::Error>(second)
     });
-    tokio::time::sleep(Duration::from_millis(150)).await;
+    wait_for_update(&db).await?;
     ensure!(!waiting.is_finished(), "it did not wait");
     first.query_drop("COMMIT").await?;
     let mut second = waiting.await??;
@@ -322,5 +323,15 @@ async fn the_victim_of_a_deadlock_leaves_nothing() -> Result<()> {
         (None, Some(1213)) => ensure!(found == [10, 11], "{found:?}"),
         _ => anyhow::bail!("{answers:?}, {found:?}"),
     }
+    Ok(())
+}
+
+/// Waits until an UPDATE is running, and then gives it time to finish if nothing blocks it.
+async fn wait_for_update(db: &Playground) -> Result<()> {
+    let mut conn = db.connect("").await?;
+    let query =
+        "SELECT COUNT(*) FROM information_schema.processlist WHERE command = 'Query' AND info LIKE 'UPDATE%'";
+    until_async("the statement is running", async || Ok(conn.query_first(query).await? == Some(1))).await?;
+    tokio::time::sleep(Duration::from_millis(150)).await;
     Ok(())
 }

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
+use rutile_tests::cluster::sql::{Failure, Session};
 
 use super::{Clients, Count, Mistake, ask};
-use crate::harness::sql::{Failure, Session};
 
 const ACCOUNTS: i64 = 8;
 const BALANCE: i64 = 1000;

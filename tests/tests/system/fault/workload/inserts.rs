@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use rutile_tests::cluster::sql::Failure;
 
 use super::{Clients, Count, Mistake, ask};
-use crate::harness::sql::Failure;
 
 pub const TABLES: [&str; 1] =
     ["CREATE TABLE test.inserts (id BIGINT PRIMARY KEY AUTO_INCREMENT, n BIGINT NOT NULL, \

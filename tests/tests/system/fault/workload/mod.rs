@@ -11,11 +11,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use rutile_client::Client;
+use rutile_tests::cluster::Cluster;
+use rutile_tests::cluster::sql::{self, Session};
+use rutile_tests::wait::{TIMEOUT, holds_within};
 use tokio::task::JoinHandle;
 
-use crate::harness::cluster::Cluster;
-use crate::harness::sql::{self, Session};
-use crate::harness::{PATIENCE, holds_within};
 use bank::Bank;
 use inserts::Inserts;
 use queue::Queue;
@@ -154,7 +154,7 @@ impl Work {
     pub async fn goes_on(&self) {
         let before = self.progress();
         let all = || async { self.progress().iter().zip(before).all(|(now, before)| *now > before + 3) };
-        if !holds_within(PATIENCE, all).await {
+        if !holds_within(TIMEOUT, all).await {
             panic!("clients do not go on: {before:?} before, {:?} now\n{}", self.progress(), self.summary());
         }
     }
@@ -192,7 +192,7 @@ pub async fn ask<T: mysql_async::prelude::FromRow + Send + 'static>(
     question: &str,
 ) -> Vec<T> {
     let mut session = clients.session(0);
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         match session.run(question, ()).await {
             Ok((rows, _)) => return rows,

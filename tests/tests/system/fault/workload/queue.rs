@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use rutile_tests::cluster::sql::{Failure, Session};
 
 use super::{Clients, Count, ask};
-use crate::harness::sql::{Failure, Session};
 
 /// Jobs that a worker adds when it finds none.
 const JOBS_ADDED: i64 = 10;

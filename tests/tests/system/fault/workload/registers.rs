@@ -12,9 +12,9 @@ use rand::{Rng, SeedableRng};
 use rutile_client::{Error, RawOptions, TxnMode, TxnOptions};
 use rutile_linear::{Kind, NEVER, OPS_MAX, Op, is_linearizable};
 use rutile_proto::ids::Timestamp;
+use rutile_tests::cluster::sql::{Failure, Session};
 
 use super::{Clients, Count, Mistake};
-use crate::harness::sql::{Failure, Session};
 
 pub const TABLES: [&str; 1] = ["CREATE TABLE test.registers (id BIGINT PRIMARY KEY, v BIGINT NOT NULL)"];
 

@@ -6,6 +6,7 @@ use anyhow::{Context, Result, ensure};
 use mysql_async::Conn;
 use mysql_async::prelude::Queryable;
 use rutile_tests::process::Playground;
+use rutile_tests::wait::until_async;
 
 const DEADLOCK: u16 = 1213;
 
@@ -18,13 +19,10 @@ fn aside(mut conn: Conn, statement: &'static str) -> tokio::task::JoinHandle<mys
 async fn somebody_waits(conn: &mut Conn, state: &str, count: usize) -> Result<()> {
     let question =
         format!("SELECT COUNT(*) FROM information_schema.processlist WHERE state LIKE '%{state}%'");
-    for _ in 0..1000 {
-        if conn.query_first::<i64, _>(&question).await?.unwrap_or(0) >= count as i64 {
-            return Ok(());
-        }
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-    anyhow::bail!("nobody waits: {state}")
+    until_async(&format!("{count} sessions are in state {state}"), async || {
+        Ok(conn.query_first::<i64, _>(&question).await?.unwrap_or(0) >= count as i64)
+    })
+    .await
 }
 
 /// Two transactions that each hold up a change of the table that the other one wants to write to: one is told to begin again.

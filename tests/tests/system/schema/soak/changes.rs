@@ -7,8 +7,8 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rutile_tests::session::Failure;
 
-use crate::client::Client;
-use crate::model::{CHILDREN, PARENTS, TABLES};
+use super::client::Client;
+use super::model::{CHILDREN, PARENTS, TABLES};
 
 /// What a table can have and not have.
 struct Feature {

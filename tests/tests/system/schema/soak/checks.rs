@@ -2,9 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use crate::changes::{definition, running};
-use crate::client::Client;
-use crate::model::{CHILDREN, PARENTS, TABLES};
+use super::changes::{definition, running};
+use super::client::Client;
+use super::model::{CHILDREN, PARENTS, TABLES};
 
 /// Jobs of dead servers go on at others and end.
 const JOBS_END: Duration = Duration::from_secs(120);

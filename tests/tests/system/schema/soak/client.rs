@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use mysql_async::prelude::FromRow;
 use rutile_tests::session::{Failure, Session};
 
-use crate::Soak;
+use super::Soak;
 
 /// Longer than any fault lasts. Who gets no answer in that time never gets one.
 const PATIENCE: Duration = Duration::from_secs(240);

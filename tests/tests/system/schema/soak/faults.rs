@@ -8,9 +8,10 @@ use anyhow::Result;
 use nix::sys::signal::Signal;
 use rand::Rng;
 use rand::rngs::StdRng;
-use rutile_tests::cluster::{Cluster, Process};
+use rutile_tests::cluster::Cluster;
+use rutile_tests::process::Process;
 
-use crate::Soak;
+use super::Soak;
 
 const TICK: Duration = Duration::from_millis(100);
 /// A server listens before it has read the catalog, for which it may wait for locks of its former self, and for elections.

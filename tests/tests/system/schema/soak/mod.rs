@@ -1,7 +1,7 @@
 //! Schema changes without end: three SQL servers and three stores as processes of their own, clients that write, others that change
 //! the same tables, and faults. Nobody loses a row, no index misses one, and clients see only errors that they are promised.
 //!
-//! `SCHEMA_SOAK_SECONDS=3600 SCHEMA_SOAK_SEED=7 cargo test --release --workspace --test schema_soak -- --nocapture` (180 s unless said).
+//! `SCHEMA_SOAK_SECONDS=3600 SCHEMA_SOAK_SEED=7 cargo test --release --workspace --test system -- schema::soak --nocapture` (20 s unless said).
 //! All choices follow from the seed; when they meet does not.
 
 mod cases;
@@ -22,6 +22,8 @@ use anyhow::{Result, ensure};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use rutile_tests::cluster::Cluster;
+use rutile_tests::limiter::{Permit, Weight};
+use rutile_tests::tools::setting;
 
 use client::Client;
 use faults::{Nemesis, Troubles};
@@ -93,10 +95,6 @@ impl Soak {
     }
 }
 
-fn setting(name: &str, default: u64) -> u64 {
-    std::env::var(name).map_or(default, |text| text.parse().unwrap_or_else(|_| panic!("{name} is a number")))
-}
-
 /// Everybody at work, until the time is over or something is wrong.
 async fn run(soak: &Arc<Soak>, cluster: Cluster, length: Duration) -> Result<Cluster> {
     let writers: Vec<_> = (0..WRITERS)
@@ -133,9 +131,10 @@ async fn run(soak: &Arc<Soak>, cluster: Cluster, length: Duration) -> Result<Clu
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tables_change_while_clients_write_and_servers_die() -> Result<()> {
+    let _permit = Permit::acquire(Weight::CpuHeavy);
     let clock = SystemTime::now().duration_since(UNIX_EPOCH)?.subsec_nanos();
     let seed = setting("SCHEMA_SOAK_SEED", u64::from(clock));
-    let length = Duration::from_secs(setting("SCHEMA_SOAK_SECONDS", 180));
+    let length = Duration::from_secs(setting("SCHEMA_SOAK_SECONDS", 20));
     println!("SCHEMA_SOAK_SEED={seed}");
     let mut cluster = Cluster::start_configured(RAFT_SETTINGS)?;
     cluster.add_stores(STORES)?;

@@ -7,9 +7,9 @@ use rand::Rng;
 use rand::rngs::StdRng;
 use rutile_tests::session::Failure;
 
-use crate::WRITERS;
-use crate::client::Client;
-use crate::model::{CHILDREN, COLUMNS, Model, PARENTS, ROWS_MAX, Row, TABLES};
+use super::WRITERS;
+use super::client::Client;
+use super::model::{CHILDREN, COLUMNS, Model, PARENTS, ROWS_MAX, Row, TABLES};
 
 /// Rounds between two looks at all rows.
 const LOOK_ROUNDS: u32 = 60;

@@ -1,0 +1,7 @@
+//! MySQL and TiKV drivers, frameworks and tools, and the wire protocol.
+
+mod drivers;
+mod dumps;
+mod frameworks;
+mod protocol;
+mod tikv_client;

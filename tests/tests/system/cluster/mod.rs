@@ -1,0 +1,8 @@
+//! Process startup, the PD group, region scheduling and reads across stores.
+
+mod ctl;
+mod pd_group;
+mod reads;
+mod region_merge;
+mod startup;
+mod store_identity;

@@ -1,0 +1,4 @@
+//! Checks of the repository itself: layering and documentation.
+
+mod docs;
+mod layering;

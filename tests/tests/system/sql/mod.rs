@@ -1,0 +1,11 @@
+//! SQL features that need a running server, several sessions or several servers.
+
+mod accounts;
+mod bindings;
+mod bulk_load;
+mod coprocessor;
+mod limits;
+mod monitoring;
+mod plan_cache;
+mod sessions;
+mod statistics;

@@ -1,0 +1,8 @@
+//! Locking, isolation, garbage collection and crash recovery.
+
+mod crash;
+mod foreign_keys;
+mod gc;
+mod locking;
+mod serializable;
+mod undetermined;
