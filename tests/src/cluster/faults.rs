@@ -1,0 +1,332 @@
+//! Clusters for fault injection: starting and healing them, and observing them through PD's HTTP API.
+//!
+//! These methods panic on failure, which makes the cluster keep its logs.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use mysql_async::prelude::Queryable;
+use nix::sys::signal::Signal;
+use rutile_client::Client;
+use serde_json::Value;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+
+use super::{Cluster, NodeId, Role, sql};
+use crate::limiter::Weight;
+use crate::network::{CLIENTS, Network};
+use crate::process::{Process, words};
+use crate::slow_disk;
+use crate::wait::{TIMEOUT, eventually, holds_within, until_async};
+
+/// One cluster at a time: they would starve each other.
+static ONE: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+
+/// Little memory, and news for the placement driver often.
+const KV_CONFIG: &str = "[engine]\nblock-cache-size = '32MiB'\nwrite-buffer-size = '8MiB'\n\
+    [raft]\nstore-heartbeat-interval = '1s'\nregion-heartbeat-interval = '5s'\n";
+
+/// What a cluster consists of.
+pub struct Plan {
+    pub pds: usize,
+    pub stores: usize,
+    pub sqls: usize,
+    /// Whether every process has a host of its own.
+    pub network: bool,
+    /// Whether disks can be made slow.
+    pub slow_disks: bool,
+    /// More of the section `[raft]` of the stores.
+    pub raft_config: &'static str,
+}
+
+impl Default for Plan {
+    fn default() -> Self {
+        Plan { pds: 3, stores: 3, sqls: 2, network: false, slow_disks: false, raft_config: "" }
+    }
+}
+
+/// The state that only a cluster for fault injection has.
+pub(super) struct FaultInjection {
+    /// The preloaded library that delays fsync.
+    library: Option<PathBuf>,
+    _one: tokio::sync::MutexGuard<'static, ()>,
+}
+
+impl FaultInjection {
+    /// Sets up a process to run in its network namespace and on a disk that can be slowed down.
+    pub(super) fn prepare(&self, process: &mut Process, network: Option<&Network>) {
+        // The process goes with the thread that starts it, whatever becomes of the test.
+        process.launcher = words(&["setpriv", "--pdeathsig", "KILL", "--"]);
+        process.launcher.extend(network.map_or_else(Vec::new, |network| network.enter(process.host)));
+        process.args.insert(1, "--insecure".to_owned());
+        process.environment = vec![
+            ("RUST_BACKTRACE".into(), "1".into()),
+            ("RUTILE_ROOT_PASSWORD".into(), sql::PASSWORD.into()),
+        ];
+        if let Some(library) = &self.library {
+            process.environment.extend([
+                ("LD_PRELOAD".into(), library.display().to_string()),
+                (slow_disk::DELAY_FILE.into(), process.sync_ms.display().to_string()),
+            ]);
+        }
+    }
+}
+
+fn spawn_all(processes: &[Process]) {
+    processes.iter().try_for_each(Process::spawn).unwrap();
+}
+
+/// A region as the placement driver tells of it.
+#[derive(Debug)]
+pub struct RegionInfo {
+    pub leader: Option<u64>,
+    pub voters: Vec<u64>,
+    /// Stores of peers that vote, those that come and go as well.
+    pub voting: Vec<u64>,
+    /// Whether every peer is a voter that is up and follows.
+    pub is_well: bool,
+}
+
+impl Cluster {
+    /// Starts all processes and waits until SQL works and every region has its replicas.
+    pub async fn launch(plan: Plan) -> Self {
+        let one = ONE.lock().await;
+        let kv_settings = format!("{KV_CONFIG}{}", plan.raft_config);
+        let mut cluster = Cluster::empty(Weight::TimingSensitive, kv_settings).unwrap();
+        let library = if plan.slow_disks { slow_disk::library(cluster.dir()) } else { None };
+        cluster.faults = Some(FaultInjection { library, _one: one });
+        cluster.network = if plan.network { Network::open() } else { None };
+        cluster.define_pds(plan.pds).unwrap();
+        for _ in 0..plan.stores {
+            cluster.define_store(|port| port).unwrap();
+        }
+        for _ in 0..plan.sqls {
+            cluster.define_sql("").unwrap();
+        }
+        cluster.starts(plan.stores).await;
+        cluster
+    }
+
+    /// Whether fsync can be delayed through [`Process::sync_ms`].
+    pub fn has_slow_disks(&self) -> bool {
+        self.faults.as_ref().is_some_and(|faults| faults.library.is_some())
+    }
+
+    async fn starts(&self, stores: usize) {
+        spawn_all(&self.pds);
+        eventually("a placement driver leads", || async { self.pd_leader().await.is_some() }).await;
+        spawn_all(&self.stores);
+        eventually("the stores are up", || async {
+            assert_eq!(self.ended(), None);
+            self.stores().await.len() == stores
+        })
+        .await;
+        spawn_all(&self.sql);
+        for address in self.sql_addresses() {
+            eventually("a SQL server answers", || async {
+                assert_eq!(self.ended(), None);
+                sql::connect(address, "").await.is_ok()
+            })
+            .await;
+        }
+        self.query("CREATE DATABASE IF NOT EXISTS test").await;
+        let replicas = stores.min(3);
+        eventually("every region has its replicas", || self.is_well(replicas)).await;
+    }
+
+    /// A client of the key-value stores.
+    pub async fn client(&self) -> Client {
+        let mut client = None;
+        eventually("a client connects", || async { Client::connect(&self.pd_endpoints()).await.is_ok() })
+            .await;
+        while client.is_none() {
+            client = Client::connect(&self.pd_endpoints()).await.ok();
+        }
+        client.expect("connected")
+    }
+
+    /// A statement that must work, at the first server.
+    pub async fn query(&self, statement: &str) {
+        let mut conn = sql::connect(self.sql_addresses()[0], "").await.unwrap();
+        conn.query_drop(statement).await.unwrap_or_else(|e| panic!("{statement}: {e}"));
+    }
+
+    /// Waits until every server knows a table that was just made.
+    pub async fn is_known(&self, table: &str) {
+        for address in self.sql_addresses() {
+            let mut conn = sql::connect(address, "").await.unwrap();
+            let question = format!("SELECT 1 FROM {table} LIMIT 1");
+            let is_known = async || Ok(conn.query_drop(&question).await.is_ok());
+            until_async("every server knows the table", is_known).await.unwrap();
+        }
+    }
+
+    /// The rows of a table that `rutile ctl` prints, without the header, split into fields.
+    pub fn table(&self, args: &[&str]) -> Vec<Vec<String>> {
+        let text = String::from_utf8(self.ctl_output(args).unwrap().stdout).unwrap();
+        text.lines().skip(1).map(|line| line.split('\t').map(str::to_owned).collect()).collect()
+    }
+
+    /// What any member answers to a path below `/pd/api/v1`.
+    pub async fn pd(&self, path: &str) -> Option<Value> {
+        for at in self.of(Role::Pd) {
+            let asked = http_get(self[at].address, path);
+            if let Ok(Ok(value)) = tokio::time::timeout(std::time::Duration::from_secs(2), asked).await {
+                return Some(value);
+            }
+        }
+        None
+    }
+
+    /// The process of the placement driver that leads.
+    pub async fn pd_leader(&self) -> Option<NodeId> {
+        let leader = self.pd("/leader").await?;
+        let url = leader["client_urls"][0].as_str()?.to_owned();
+        self.of(Role::Pd).find(|at| url.ends_with(&format!("//{}", self[*at].address)))
+    }
+
+    /// Leaders and regions by store, of the stores that are up.
+    pub async fn stores(&self) -> BTreeMap<u64, (i64, i64)> {
+        let answer = self.pd("/stores").await.unwrap_or_default();
+        let stores = answer["stores"].as_array().cloned().unwrap_or_default();
+        let up = stores.iter().filter(|store| store["store"]["state_name"] == "Up");
+        up.filter_map(|store| {
+            let status = &store["status"];
+            let counts = (status["leader_count"].as_i64()?, status["region_count"].as_i64()?);
+            Some((store["store"]["id"].as_u64()?, counts))
+        })
+        .collect()
+    }
+
+    /// The id of a store's process, once the placement driver knows it.
+    pub async fn store_id(&self, at: NodeId) -> Option<u64> {
+        let answer = self.pd("/stores").await?;
+        let address = self[at].address.to_string();
+        let store =
+            answer["stores"].as_array()?.iter().find(|s| s["store"]["address"] == address.as_str())?;
+        store["store"]["id"].as_u64()
+    }
+
+    /// The process of a store.
+    pub async fn store_process(&self, id: u64) -> Option<NodeId> {
+        let store = self.pd(&format!("/store/{id}")).await?;
+        let address = store["store"]["address"].as_str()?.to_owned();
+        self.of(Role::Kv).find(|at| self[*at].address.to_string() == address)
+    }
+
+    pub async fn region_infos(&self) -> Vec<RegionInfo> {
+        let answer = self.pd("/regions").await.unwrap_or_default();
+        let regions = answer["regions"].as_array().cloned().unwrap_or_default();
+        regions.iter().map(region_info).collect()
+    }
+
+    /// Whether every region has so many voters, and all of them follow.
+    pub async fn is_well(&self, replicas: usize) -> bool {
+        let regions = self.region_infos().await;
+        !regions.is_empty()
+            && regions.iter().all(|r| r.is_well && r.voters.len() == replicas && r.leader.is_some())
+    }
+
+    /// The process of the store that leads the first region of a table.
+    pub async fn leader_of(&self, table: &str) -> Option<NodeId> {
+        let id = self.table(&["region", "table", table]).first()?.first()?.clone();
+        let region = region_info(&self.pd(&format!("/region/id/{id}")).await?);
+        self.store_process(region.leader?).await
+    }
+
+    /// The first process that ended by itself.
+    pub fn ended(&self) -> Option<String> {
+        self.processes().find_map(Process::ended)
+    }
+
+    /// The links are whole, disks are quick, and all processes run: the placement drivers first, for the others end when
+    /// they find none.
+    pub async fn heal(&self) {
+        if let Some(network) = &self.network {
+            network.heal();
+        }
+        for process in self.processes() {
+            drop(std::fs::remove_file(&process.sync_ms));
+            process.signal(Signal::SIGCONT).unwrap();
+        }
+        spawn_all(&self.pds);
+        if self.stores.iter().chain(&self.sql).any(|process| !process.runs()) {
+            eventually("a placement driver leads", || async { self.pd_leader().await.is_some() }).await;
+        }
+        spawn_all(&self.stores);
+        spawn_all(&self.sql);
+    }
+
+    /// Cuts the links of a host to hosts of the cluster, and to the clients if asked for.
+    pub fn isolate(&self, host: u8, from_clients: bool) {
+        let Some(network) = &self.network else { return };
+        for other in self.processes().map(|process| process.host).filter(|other| *other != host) {
+            network.cut_both(host, other);
+        }
+        if from_clients {
+            network.cut_both(host, CLIENTS);
+        }
+    }
+
+    /// Fails if a process ended by itself or panicked.
+    pub fn assert_sound(&self) {
+        assert_eq!(self.ended(), None);
+        let panics: Vec<String> = self.processes().flat_map(Process::complaints).collect();
+        let panics: Vec<&String> = panics.iter().filter(|line| line.contains("panicked at")).collect();
+        assert!(panics.is_empty(), "{panics:#?}");
+    }
+
+    /// Waits until every region has its replicas again.
+    pub async fn recovers(&self, replicas: usize) {
+        if holds_within(TIMEOUT, || self.is_well(replicas)).await {
+            return;
+        }
+        let show =
+            |args: &[&str]| String::from_utf8_lossy(&self.ctl_output(args).unwrap().stdout).into_owned();
+        let complaints: Vec<String> = self.processes().flat_map(Process::complaints).collect();
+        panic!(
+            "regions do not recover; ended: {:?}\n{}\n{}\n{}\n{}\n{:#?}",
+            self.ended(),
+            complaints[complaints.len().saturating_sub(20)..].join("\n"),
+            show(&["stores"]),
+            show(&["regions"]),
+            show(&["operators"]),
+            self.region_infos().await
+        );
+    }
+}
+
+fn region_info(region: &Value) -> RegionInfo {
+    let peers = region["peers"].as_array().cloned().unwrap_or_default();
+    let none = |name: &str| region[name].as_array().is_none_or(Vec::is_empty);
+    let stores = |is: &dyn Fn(&Value) -> bool| -> Vec<u64> {
+        peers
+            .iter()
+            .filter(|peer| is(&peer["role_name"]))
+            .filter_map(|peer| peer["store_id"].as_u64())
+            .collect()
+    };
+    let voters = stores(&|role| role == "Voter");
+    RegionInfo {
+        leader: region["leader"]["store_id"].as_u64(),
+        is_well: voters.len() == peers.len() && none("down_peers") && none("pending_peers"),
+        voting: stores(&|role| role != "Learner"),
+        voters,
+    }
+}
+
+async fn http_get(address: SocketAddr, path: &str) -> std::io::Result<Value> {
+    let mut stream = TcpStream::connect(address).await?;
+    let request = format!("GET /pd/api/v1{path} HTTP/1.0\r\nHost: {address}\r\nConnection: close\r\n\r\n");
+    stream.write_all(request.as_bytes()).await?;
+    let mut answer = vec![];
+    stream.read_to_end(&mut answer).await?;
+    let answer = String::from_utf8_lossy(&answer);
+    let bad = || std::io::Error::other(answer.lines().next().unwrap_or("no answer").to_owned());
+    let (head, body) = answer.split_once("\r\n\r\n").ok_or_else(bad)?;
+    if head.split_whitespace().nth(1) != Some("200") {
+        return Err(bad());
+    }
+    serde_json::from_str(body).map_err(std::io::Error::other)
+}

@@ -1,0 +1,354 @@
+//! A cluster of PD, store and SQL server processes. All are killed when it is dropped.
+//!
+//! [`Cluster::start`] builds one step by step on 127.0.0.1. [`Cluster::launch`] starts a whole one for fault injection,
+//! optionally with a network namespace per process.
+
+mod faults;
+pub mod sql;
+
+use std::net::SocketAddr;
+use std::ops::Index;
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitStatus, Output, Stdio};
+
+use anyhow::{Context, Result, ensure};
+
+use crate::limiter::{Permit, Weight};
+use crate::network::Network;
+use crate::ports;
+use crate::process::{Process, binary, localhost, words};
+use crate::wait::until;
+use faults::FaultInjection;
+pub use faults::{Plan, RegionInfo};
+
+/// A store tells of itself and of its regions often, so that tests are quick.
+const KV_SETTINGS: &str = "[raft]\nstore-heartbeat-interval = '500ms'\nregion-heartbeat-interval = '1s'\n";
+
+/// The kind of server that a process runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Role {
+    Pd,
+    Kv,
+    Sql,
+}
+
+/// Identifies a process of a cluster: `cluster[node]`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct NodeId(Role, usize);
+
+/// A running cluster. Its logs and data are kept if the test panics or `FAULT_KEEP` is set.
+pub struct Cluster {
+    // Fields are dropped in order: the processes before their network and directory, and the permits last.
+    pub pds: Vec<Process>,
+    pub stores: Vec<Process>,
+    pub sql: Vec<Process>,
+    pub network: Option<Network>,
+    dir: tempfile::TempDir,
+    kv_settings: String,
+    _permit: Permit,
+    faults: Option<FaultInjection>,
+}
+
+impl Index<NodeId> for Cluster {
+    type Output = Process;
+
+    fn index(&self, NodeId(role, at): NodeId) -> &Process {
+        &self.with_role(role)[at]
+    }
+}
+
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        if !std::thread::panicking() && std::env::var_os("FAULT_KEEP").is_none() {
+            return;
+        }
+        for process in self.processes() {
+            process.kill();
+            process.complaints().iter().rev().take(5).for_each(|line| eprintln!("{line}"));
+        }
+        eprintln!("logs and data are kept in {}", self.keep().display());
+    }
+}
+
+impl Cluster {
+    /// A placement driver alone.
+    pub fn start() -> Result<Cluster> {
+        Cluster::start_configured("")
+    }
+
+    /// The same; the stores that will be added have these settings in their section `[raft]` besides the usual ones.
+    pub fn start_configured(raft_settings: &str) -> Result<Cluster> {
+        let mut cluster = Cluster::with_pds(1)?;
+        cluster.kv_settings.push_str(raft_settings);
+        Ok(cluster)
+    }
+
+    /// Starts a PD group of `count` members, without stores, and waits until all accept connections.
+    pub fn with_pds(count: usize) -> Result<Cluster> {
+        let mut cluster = Cluster::empty(Weight::Cluster, KV_SETTINGS.to_owned())?;
+        cluster.define_pds(count)?;
+        cluster.pds.iter().try_for_each(Process::spawn)?;
+        cluster.pds.iter().try_for_each(Process::wait_ready)?;
+        Ok(cluster)
+    }
+
+    fn empty(weight: Weight, kv_settings: String) -> Result<Cluster> {
+        let permit = Permit::acquire(weight);
+        Ok(Cluster {
+            pds: Vec::new(),
+            stores: Vec::new(),
+            sql: Vec::new(),
+            network: None,
+            dir: tempfile::Builder::new().prefix("rutile-cluster-").tempdir()?,
+            kv_settings,
+            _permit: permit,
+            faults: None,
+        })
+    }
+
+    /// With stores; returns when every region has as many replicas as there are stores, three at most.
+    pub fn with_stores(count: usize) -> Result<Cluster> {
+        let mut cluster = Cluster::start()?;
+        cluster.add_stores(count)?;
+        Ok(cluster)
+    }
+
+    /// More stores; returns when every region has as many replicas as there are stores, three at most.
+    pub fn add_stores(&mut self, count: usize) -> Result<()> {
+        for _ in 0..count {
+            self.add_store(|port| port)?;
+        }
+        let replicas = self.stores.len().min(3);
+        until("every region has its replicas", || {
+            let regions = self.regions()?;
+            Ok(!regions.is_empty() && regions.iter().all(|region| region.stores.len() == replicas))
+        })
+    }
+
+    /// Keeps logs and data when the cluster ends; answers where they are.
+    pub fn keep(&mut self) -> &Path {
+        self.dir.disable_cleanup(true);
+        self.dir.path()
+    }
+
+    /// The directory of all logs, configuration files and data directories.
+    pub fn dir(&self) -> &Path {
+        self.dir.path()
+    }
+
+    /// The data directory of a process.
+    pub fn data(&self, node: NodeId) -> PathBuf {
+        self.dir().join(&self[node].name)
+    }
+
+    fn with_role(&self, role: Role) -> &[Process] {
+        match role {
+            Role::Pd => &self.pds,
+            Role::Kv => &self.stores,
+            Role::Sql => &self.sql,
+        }
+    }
+
+    /// The processes that have a role.
+    pub fn of(&self, role: Role) -> impl Iterator<Item = NodeId> + use<> {
+        (0..self.with_role(role).len()).map(move |at| NodeId(role, at))
+    }
+
+    /// All processes, in start order: PD members, stores, SQL servers.
+    pub fn processes(&self) -> impl Iterator<Item = &Process> {
+        self.pds.iter().chain(&self.stores).chain(&self.sql)
+    }
+
+    pub fn pd_endpoints(&self) -> Vec<String> {
+        self.pds.iter().map(|pd| pd.address.to_string()).collect()
+    }
+
+    pub fn sql_addresses(&self) -> Vec<SocketAddr> {
+        self.sql.iter().map(|server| server.address).collect()
+    }
+
+    /// Two addresses for a process: `default_ports` on a new host of the network, or else free local ports.
+    fn allocate_addresses(&self, host: u8, default_ports: [u16; 2]) -> Result<[SocketAddr; 2]> {
+        let Some(network) = &self.network else { return Ok(ports::free()?.map(localhost)) };
+        network.add_host(host).map_err(anyhow::Error::msg)?;
+        Ok(default_ports.map(|port| SocketAddr::new(network.address(host), port)))
+    }
+
+    /// Adds a process without starting it.
+    fn define(&mut self, role: Role, name: &str, host: u8, address: SocketAddr, args: Vec<String>) -> NodeId {
+        let mut process = Process::new(self.dir(), name, address, args);
+        process.host = host;
+        if let Some(faults) = &self.faults {
+            faults.prepare(&mut process, self.network.as_ref());
+        }
+        let processes = match role {
+            Role::Pd => &mut self.pds,
+            Role::Kv => &mut self.stores,
+            Role::Sql => &mut self.sql,
+        };
+        processes.push(process);
+        NodeId(role, processes.len() - 1)
+    }
+
+    fn define_pds(&mut self, count: usize) -> Result<()> {
+        let mut members = Vec::new();
+        for host in 1..=u8::try_from(count)? {
+            members.push((format!("pd-{host}"), host, self.allocate_addresses(host, [2379, 2380])?));
+        }
+        let urls: Vec<_> =
+            members.iter().map(|(name, _, [_, peer])| format!("{name}=http://{peer}")).collect();
+        for (name, host, [client, peer]) in members {
+            let data = self.dir().join(&name).display().to_string();
+            let mut args = words(&["pd", "--name", &name, "--data-dir", &data]);
+            args.extend(words(&["--client-addr", &client.to_string(), "--peer-addr", &peer.to_string()]));
+            args.extend(words(&["--initial-cluster", &urls.join(",")]));
+            self.define(Role::Pd, &name, host, client, args);
+        }
+        Ok(())
+    }
+
+    /// Adds a store without starting it. `advertise` maps its port to the one that it advertises.
+    pub fn define_store(&mut self, advertise: impl FnOnce(u16) -> u16) -> Result<NodeId> {
+        let number = u8::try_from(self.stores.len() + 1)?;
+        let (name, host) = (format!("kv-{number}"), 10 + number);
+        let [address, status] = self.allocate_addresses(host, [20160, 20180])?;
+        let advertised = SocketAddr::new(address.ip(), advertise(address.port()));
+        let settings = self.dir().join(format!("{name}.toml"));
+        std::fs::write(&settings, &self.kv_settings)?;
+        let data = self.dir().join(&name).display().to_string();
+        let mut args = words(&["kv", "--config", &settings.display().to_string(), "--data-dir", &data]);
+        args.extend(words(&["--addr", &address.to_string(), "--advertise-addr", &advertised.to_string()]));
+        args.extend(words(&["--status-addr", &status.to_string(), "--pd", &self.pd_endpoints().join(",")]));
+        Ok(self.define(Role::Kv, &name, host, address, args))
+    }
+
+    fn define_sql(&mut self, settings: &str) -> Result<NodeId> {
+        let number = u8::try_from(self.sql.len() + 1)?;
+        let (name, host) = (format!("sql-{number}"), 20 + number);
+        let [address, status] = self.allocate_addresses(host, [4000, 10080])?;
+        let config = self.dir().join(format!("{name}.toml"));
+        std::fs::write(&config, settings)?;
+        let mut args = words(&["sql", "--config", &config.display().to_string()]);
+        args.extend(words(&["--addr", &address.to_string(), "--status-addr", &status.to_string()]));
+        args.extend(words(&["--pd", &self.pd_endpoints().join(",")]));
+        Ok(self.define(Role::Sql, &name, host, address, args))
+    }
+
+    /// One more store. `advertise`: the port that others are told, given its own.
+    pub fn add_store(&mut self, advertise: impl FnOnce(u16) -> u16) -> Result<()> {
+        let store = self.define_store(advertise)?;
+        self[store].spawn()?;
+        self[store].wait_ready()
+    }
+
+    /// One more SQL server.
+    pub fn add_sql(&mut self) -> Result<()> {
+        self.add_sql_configured("")
+    }
+
+    /// The same, with a file of settings.
+    pub fn add_sql_configured(&mut self, settings: &str) -> Result<()> {
+        let server = self.define_sql(settings)?;
+        self[server].spawn()?;
+        self[server].wait_ready()
+    }
+
+    /// A connection to the first SQL server.
+    pub async fn connect(&self, database: &str) -> Result<mysql_async::Conn> {
+        crate::process::connect(self.sql[0].port, database).await
+    }
+
+    /// Runs `rutile ctl` and returns its output, whether it succeeds or not.
+    pub fn ctl_output(&self, args: &[&str]) -> Result<Output> {
+        Ok(Command::new(binary()?)
+            .args(["ctl", "--pd", &self.pd_endpoints().join(",")])
+            .args(args)
+            .output()?)
+    }
+
+    /// What `rutile ctl` prints; an error with what it says when it refuses.
+    pub fn ctl(&self, args: &[&str]) -> Result<String> {
+        let output = self.ctl_output(args)?;
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim_end().to_owned();
+        ensure!(output.status.success(), "{}", text(&output.stderr));
+        Ok(text(&output.stdout))
+    }
+
+    /// What `rutile ctl` says when nobody reads what it prints.
+    pub fn ctl_unread(&self, args: &[&str]) -> Result<(ExitStatus, String)> {
+        let mut command = Command::new(binary()?);
+        command.args(["ctl", "--pd", &self.pd_endpoints().join(",")]).args(args);
+        let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
+        drop(child.stdout.take());
+        let output = child.wait_with_output()?;
+        Ok((output.status, String::from_utf8_lossy(&output.stderr).into_owned()))
+    }
+
+    /// All regions as `rutile ctl regions` shows them.
+    pub fn regions(&self) -> Result<Vec<RegionLine>> {
+        self.ctl(&["regions"])?.lines().skip(1).map(RegionLine::parse).collect()
+    }
+
+    /// The region that holds a key (text, or hexadecimal after 0x).
+    pub fn region_of(&self, key: &str) -> Result<RegionLine> {
+        let shown = self.ctl(&["region", "key", key])?;
+        RegionLine::parse(shown.lines().nth(1).context("no region")?)
+    }
+
+    /// The region that holds the beginning of a table.
+    pub fn region_of_table(&self, table: &str) -> Result<RegionLine> {
+        let shown = self.ctl(&["region", "table", table])?;
+        RegionLine::parse(shown.lines().nth(1).context("no region")?)
+    }
+
+    /// Hands a region's leadership to a store, and waits until that is done.
+    pub fn lead(&self, region: u64, store: u64) -> Result<()> {
+        until(&format!("region {region} is led from store {store}"), || {
+            let leader = self.region(region)?.leader;
+            if leader != Some(store) {
+                // An operator that is under way has to end first.
+                let args = ["operators", "add", "transfer-leader", &region.to_string(), &store.to_string()];
+                self.ctl(&args).ok();
+            }
+            Ok(leader == Some(store))
+        })
+    }
+
+    /// One region.
+    pub fn region(&self, id: u64) -> Result<RegionLine> {
+        let shown = self.ctl(&["region", "id", &id.to_string()])?;
+        RegionLine::parse(shown.lines().nth(1).context("no region")?)
+    }
+}
+
+/// One line of `rutile ctl regions`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RegionLine {
+    pub id: u64,
+    /// As shown: text in quotation marks, or hexadecimal after 0x.
+    pub start: String,
+    /// The store of the leader.
+    pub leader: Option<u64>,
+    /// Of its peers, in the order of their ids.
+    pub stores: Vec<u64>,
+    /// Bytes per second.
+    pub written: u64,
+    /// Bytes per second.
+    pub read: u64,
+}
+
+impl RegionLine {
+    fn parse(line: &str) -> Result<RegionLine> {
+        let columns: Vec<&str> = line.split('\t').collect();
+        ensure!(columns.len() >= 10, "a region of {} columns: {line}", columns.len());
+        let store = |peer: &str| peer.split('@').nth(1)?.split(' ').next()?.parse().ok();
+        Ok(RegionLine {
+            id: columns[0].parse()?,
+            start: columns[1].to_owned(),
+            leader: store(columns[4]),
+            stores: columns[5].split(',').filter_map(store).collect(),
+            written: columns[8].parse()?,
+            read: columns[9].parse()?,
+        })
+    }
+}

@@ -1,0 +1,196 @@
+//! Three placement drivers as processes: killed, paused, started again, and refused when they do not belong together.
+
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use nix::sys::signal::Signal;
+use rutile_client::Client;
+use rutile_proto::ids::Timestamp;
+use rutile_tests::cluster::Cluster;
+use rutile_tests::limiter::{Permit, Weight};
+use rutile_tests::process::binary;
+use rutile_tests::wait::until_async;
+
+/// Members `pd-1` to `pd-3`.
+struct Group {
+    cluster: Cluster,
+    clients: Vec<String>,
+    peers: Vec<String>,
+}
+
+impl Group {
+    fn start() -> Self {
+        let cluster = Cluster::with_pds(3).unwrap();
+        let peer = |args: &[String]| args.iter().skip_while(|arg| *arg != "--peer-addr").nth(1).cloned();
+        let peers = cluster.pds.iter().map(|pd| peer(&pd.args).unwrap()).collect();
+        Group { clients: cluster.pd_endpoints(), peers, cluster }
+    }
+
+    fn members(&self) -> String {
+        let each: Vec<String> =
+            (1..).zip(&self.peers).map(|(i, peer)| format!("pd-{i}=http://{peer}")).collect();
+        each.join(",")
+    }
+
+    fn data(&self, at: usize) -> PathBuf {
+        self.cluster.dir().join(format!("pd-{}", at + 1))
+    }
+
+    fn command(&self, at: usize, data: &Path, members: &str) -> Command {
+        let mut command = Command::new(binary().unwrap());
+        command
+            .args(["pd", "--name", &format!("pd-{}", at + 1), "--initial-cluster", members])
+            .args(["--client-addr", &self.clients[at], "--peer-addr", &self.peers[at]])
+            .args(["--log-level", "warn", "--data-dir"])
+            .arg(data);
+        command
+    }
+
+    fn start_member(&self, at: usize) {
+        self.cluster.pds[at].spawn().unwrap();
+    }
+
+    fn kill_member(&self, at: usize) {
+        self.cluster.pds[at].kill();
+    }
+
+    /// Index of the member that leads, as the members that run say.
+    async fn leader(&self) -> usize {
+        let mut leader = None;
+        until_async("a member leads", async || {
+            let text = String::from_utf8(self.cluster.ctl_output(&["members"])?.stdout).unwrap();
+            let named = text.lines().find(|line| line.contains("\tleader\t")).map(str::to_owned);
+            leader = named.and_then(|line| self.clients.iter().position(|client| line.contains(client)));
+            Ok(leader.is_some_and(|at| self.cluster.pds[at].runs()))
+        })
+        .await
+        .unwrap();
+        leader.unwrap()
+    }
+
+    async fn client(&self) -> Client {
+        self.cluster.client().await
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_killed_leader_costs_less_than_three_seconds() {
+    let _permit = Permit::acquire(Weight::TimingSensitive);
+    let group = Group::start();
+    let client = Arc::new(group.client().await);
+    let mut last = client.timestamp().await.unwrap();
+    for round in 0..3 {
+        let leader = group.leader().await;
+        let begin = Instant::now();
+        group.kill_member(leader);
+        let next = client.timestamp().await.unwrap();
+        let took = begin.elapsed();
+        println!("round {round}: timestamps again after {} ms", took.as_millis());
+        assert!(took < Duration::from_secs(3), "round {round}: {took:?}");
+        assert!(next > last, "round {round}: {next} after {last}");
+        last = next;
+        group.start_member(leader);
+        group.cluster.pds[leader].wait_ready().unwrap();
+    }
+}
+
+/// Many clients ask while leaders are killed and paused; every timestamp is larger than all that were answered before it
+/// was asked for.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn timestamps_increase_over_killed_and_paused_leaders() {
+    let group = Group::start();
+    let newest = Arc::new(newest::Newest::default());
+    let stop = Arc::new(std::sync::atomic::AtomicBool::new(false));
+    let mut askers = Vec::new();
+    for _ in 0..3 {
+        let (client, newest, stop) = (group.client().await, newest.clone(), stop.clone());
+        askers.push(tokio::spawn(async move {
+            let mut count = 0u64;
+            while !stop.load(std::sync::atomic::Ordering::Relaxed) {
+                let before = newest.get();
+                if let Ok(ts) = client.timestamp().await {
+                    assert!(ts > before, "{ts} was given out after {before}");
+                    newest.raise(ts);
+                    count += 1;
+                }
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+            count
+        }));
+    }
+    for round in 0..4 {
+        let leader = group.leader().await;
+        let seen = newest.get();
+        if round % 2 == 0 {
+            group.kill_member(leader);
+        } else {
+            group.cluster.pds[leader].signal(Signal::SIGSTOP).unwrap();
+        }
+        until_async("timestamps go on", async || Ok(newest.get() > Timestamp(seen.0 + (1 << 18))))
+            .await
+            .unwrap();
+        if round % 2 == 0 {
+            group.start_member(leader);
+        } else {
+            group.cluster.pds[leader].signal(Signal::SIGCONT).unwrap();
+        }
+    }
+    stop.store(true, std::sync::atomic::Ordering::Relaxed);
+    for asker in askers {
+        assert!(asker.await.unwrap() > 10);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn members_that_do_not_belong_are_refused_with_one_line() {
+    let group = Group::start();
+    group.client().await.timestamp().await.unwrap();
+    let refused = |output: Output| {
+        let text = String::from_utf8(output.stderr).unwrap();
+        assert_eq!(output.status.code(), Some(1), "{text}");
+        assert_eq!(text.lines().count(), 1, "{text}");
+        text
+    };
+    let victim = (group.leader().await + 1) % 3;
+    group.kill_member(victim);
+    // Another list than the directory was made for.
+    let other = group.members().replace(&group.peers[(victim + 1) % 3], "127.0.0.1:1");
+    let text = refused(group.command(victim, &group.data(victim), &other).output().unwrap());
+    assert!(text.contains("127.0.0.1:1") && text.contains("was made for"), "{text}");
+    // Another list than the other members have.
+    let fresh = group.cluster.dir().join("fresh");
+    let text = refused(group.command(victim, &fresh, &other).output().unwrap());
+    assert!(text.contains("initial-cluster"), "{text}");
+    // The member lost its directory.
+    let lost = group.cluster.dir().join("lost");
+    let text = refused(group.command(victim, &lost, &group.members()).output().unwrap());
+    assert!(text.contains("another data directory"), "{text}");
+    // Not one of them at all, and with its own directory it comes back.
+    let two = group.members().rsplit_once(',').unwrap().0.to_owned();
+    let text = refused(group.command(0, &fresh, &two).output().unwrap());
+    assert!(text.contains("1, 3 or 5"), "{text}");
+    group.start_member(victim);
+    group.cluster.pds[victim].wait_ready().unwrap();
+}
+
+/// The largest timestamp that any task saw.
+mod newest {
+    use std::sync::atomic::{AtomicU64, Ordering};
+
+    use rutile_proto::ids::Timestamp;
+
+    #[derive(Default)]
+    pub struct Newest(AtomicU64);
+
+    impl Newest {
+        pub fn get(&self) -> Timestamp {
+            Timestamp(self.0.load(Ordering::SeqCst))
+        }
+
+        pub fn raise(&self, ts: Timestamp) {
+            self.0.fetch_max(ts.0, Ordering::SeqCst);
+        }
+    }
+}

@@ -1,0 +1,12 @@
+//! What those do who run a cluster.
+
+mod backup;
+mod console;
+mod containers;
+mod deploy;
+mod import_follow;
+mod machines;
+mod maintenance;
+mod port_fuzz;
+mod security;
+mod tikv_compat;

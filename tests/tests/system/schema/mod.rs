@@ -1,0 +1,456 @@
+//! Schema changes while others write: no row is lost, and no index misses one.
+
+mod backfill;
+mod jobs;
+mod journal;
+mod soak;
+mod unique;
+mod waits;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use mysql_async::Conn;
+use mysql_async::prelude::Queryable;
+use rutile_tests::limiter::{Permit, Weight};
+use rutile_tests::process::{Playground, SqlServer};
+use tikv_client::TransactionClient;
+
+/// Waits until a query's first cell is this.
+async fn wait_until(conn: &mut Conn, query: &str, wanted: i64) -> Result<()> {
+    let begun = Instant::now();
+    loop {
+        let found: Option<i64> = conn.query_first(query).await?;
+        if found == Some(wanted) {
+            return Ok(());
+        }
+        ensure!(begun.elapsed() < Duration::from_secs(30), "{query}: {found:?} and not {wanted}");
+        tokio::time::sleep(Duration::from_millis(2)).await;
+    }
+}
+
+/// Compares an index with the rows it is of, as of one moment.
+async fn check_index(conn: &mut Conn, table: &str, index: &str, column: &str) -> Result<()> {
+    let sums = format!(
+        "SELECT COUNT({column}), CAST(SUM({column}) AS SIGNED), CAST(SUM(id) AS SIGNED) FROM {table}"
+    );
+    let with_index = format!("{sums} FORCE INDEX ({index}) WHERE {column} >= 0");
+    let without = format!("{sums} IGNORE INDEX ({index}) WHERE {column} + 0 >= 0");
+    conn.query_drop("START TRANSACTION WITH CONSISTENT SNAPSHOT").await?;
+    let by_index: Option<(i64, i64, i64)> = conn.query_first(&with_index).await?;
+    let by_rows: Option<(i64, i64, i64)> = conn.query_first(&without).await?;
+    let plan: Vec<(String, String, String, String, String)> =
+        conn.query(format!("EXPLAIN {with_index}")).await?;
+    conn.query_drop("COMMIT").await?;
+    ensure!(by_index == by_rows, "{index}: {by_index:?} by the index, {by_rows:?} by the rows");
+    ensure!(plan.iter().any(|line| line.3.contains(index)), "the index is not read: {plan:?}");
+    Ok(())
+}
+
+/// The state of the change that waits: what the processlist says of it.
+const WAITING: &str = "SELECT COUNT(*) FROM information_schema.processlist WHERE info LIKE 'ALTER TABLE%'";
+
+/// A transaction that was open before the index was begun commits its rows, and they are in the index, whichever server it ran on.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_index_waits_for_transactions_that_do_not_know_it() -> Result<()> {
+    let mut db = Playground::start()?;
+    let second = SqlServer::start(&db)?;
+    let mut conn = db.connect("").await?;
+    conn.query_drop("CREATE DATABASE s").await?;
+    conn.query_drop("CREATE TABLE s.t (id INT PRIMARY KEY, k INT, u INT, KEY (u))").await?;
+    conn.query_drop("CREATE TABLE s.other (id INT PRIMARY KEY)").await?;
+    conn.query_drop("INSERT INTO s.t VALUES (1, 10, 100), (2, 20, 200)").await?;
+    for (place, server) in [db.ports.sql, second.port].into_iter().enumerate() {
+        let first = 10 * (place as i64 + 1);
+        let mut writer = rutile_tests::process::connect(server, "s").await?;
+        writer.query_drop("BEGIN").await?;
+        writer.query_drop(format!("INSERT INTO t VALUES ({first}, {first}, {first})")).await?;
+        // Somebody who works on other tables is not waited for.
+        let mut idle = rutile_tests::process::connect(server, "s").await?;
+        idle.query_drop("BEGIN").await?;
+        idle.query_drop(format!("INSERT INTO other VALUES ({first})")).await?;
+        let mut changer = db.connect("s").await?;
+        let statement = format!("ALTER TABLE t ADD INDEX k{place} (k)");
+        let change = tokio::spawn(async move { changer.query_drop(statement).await });
+        let changing =
+            format!("SELECT COUNT(*) FROM information_schema.statistics WHERE index_name = 'k{place}'");
+        wait_until(&mut conn, WAITING, 1).await?;
+        writer.query_drop(format!("INSERT INTO t VALUES ({}, 7, 7)", first + 1)).await?;
+        writer.query_drop(format!("UPDATE t SET k = k + 1 WHERE id = {first}")).await?;
+        ensure!(!change.is_finished(), "the change did not wait for the transaction");
+        wait_until(&mut conn, &changing, 0).await?;
+        writer.query_drop("COMMIT").await?;
+        change.await??;
+        wait_until(&mut conn, &changing, 1).await?;
+        check_index(&mut conn, "s.t", &format!("k{place}"), "k").await?;
+        idle.query_drop("COMMIT").await?;
+    }
+    drop(second);
+    db.stop()
+}
+
+/// What was created through one server is there on every other, in whatever way it is asked for first.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn what_one_server_creates_another_can_use_at_once() -> Result<()> {
+    let mut db = Playground::start()?;
+    let second = SqlServer::start(&db)?;
+    let mut maker = db.connect("").await?;
+    let mut user = rutile_tests::process::connect(second.port, "").await?;
+    for round in 0..4 {
+        let database = format!("made{round}");
+        maker.query_drop(format!("CREATE DATABASE {database}")).await?;
+        user.query_drop(format!("USE {database}")).await?;
+        maker.query_drop(format!("CREATE TABLE {database}.a (id INT PRIMARY KEY)")).await?;
+        user.query_drop("INSERT INTO a VALUES (1)").await?;
+        maker.query_drop(format!("CREATE TABLE {database}.b (id INT PRIMARY KEY)")).await?;
+        user.exec_drop("INSERT INTO b VALUES (?)", (2,)).await?;
+        maker.query_drop(format!("ALTER TABLE {database}.b ADD COLUMN c INT DEFAULT 5")).await?;
+        let c: Option<i64> = user.query_first("SELECT c FROM b").await?;
+        ensure!(c == Some(5), "the new column holds {c:?}");
+        maker.query_drop(format!("CREATE TABLE {database}.d (id INT PRIMARY KEY)")).await?;
+        let columns: Vec<mysql_async::Row> = user.query("SHOW COLUMNS FROM d").await?;
+        ensure!(columns.len() == 1, "{columns:?}");
+        maker.query_drop(format!("CREATE TABLE {database}.e (id INT PRIMARY KEY)")).await?;
+        user.query_drop("BEGIN").await?;
+        user.query_drop("INSERT INTO e VALUES (3)").await?;
+        user.query_drop("COMMIT").await?;
+        maker.query_drop(format!("CREATE DATABASE {database}_2")).await?;
+        let third = rutile_tests::process::connect(second.port, &format!("{database}_2")).await?;
+        third.disconnect().await?;
+    }
+    let missing = user.query_drop("SELECT * FROM nowhere").await;
+    ensure!(matches!(&missing, Err(mysql_async::Error::Server(e)) if e.code == 1146), "{missing:?}");
+    drop(second);
+    db.stop()
+}
+
+/// Writers on two servers go on while indexes come and go.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn indexes_added_under_load_have_every_row() -> Result<()> {
+    let _permit = Permit::acquire(Weight::CpuHeavy);
+    let mut db = Playground::start()?;
+    let second = SqlServer::start(&db)?;
+    let mut conn = db.connect("").await?;
+    conn.query_drop("CREATE DATABASE s").await?;
+    conn.query_drop("CREATE TABLE s.t (id INT AUTO_INCREMENT PRIMARY KEY, k INT, v INT)").await?;
+    let rows: Vec<String> = (0..2000).map(|i| format!("({i}, {i})")).collect();
+    conn.query_drop(format!("INSERT INTO s.t (k, v) VALUES {}", rows.join(","))).await?;
+    let stop = Arc::new(AtomicBool::new(false));
+    let next = Arc::new(AtomicU64::new(10_000));
+    let mut writers = Vec::new();
+    for number in 0..6 {
+        let server = if number % 2 == 0 { db.ports.sql } else { second.port };
+        let mut conn = rutile_tests::process::connect(server, "").await?;
+        let (stop, next) = (Arc::clone(&stop), Arc::clone(&next));
+        writers.push(tokio::spawn(async move { write(&mut conn, number, &stop, &next).await }));
+    }
+    for round in 0..4 {
+        conn.query_drop("ALTER TABLE s.t ADD INDEX plain (k)").await.context("plain")?;
+        check_index(&mut conn, "s.t", "plain", "k").await?;
+        conn.query_drop("ALTER TABLE s.t ADD UNIQUE INDEX single (v)").await.context("unique")?;
+        check_index(&mut conn, "s.t", "single", "v").await?;
+        if round < 3 {
+            conn.query_drop("ALTER TABLE s.t DROP INDEX plain, DROP INDEX single").await.context("drop")?;
+        }
+    }
+    stop.store(true, Ordering::Relaxed);
+    let mut written = 0;
+    for writer in writers {
+        written += writer.await??;
+    }
+    ensure!(written > 0, "nobody wrote");
+    check_index(&mut conn, "s.t", "plain", "k").await?;
+    check_index(&mut conn, "s.t", "single", "v").await?;
+    drop(second);
+    db.stop()
+}
+
+/// Inserts, changes and deletes rows until told to stop; v stays unique.
+async fn write(conn: &mut Conn, number: u64, stop: &AtomicBool, next: &AtomicU64) -> Result<u64> {
+    let mut done = 0;
+    while !stop.load(Ordering::Relaxed) {
+        let v = next.fetch_add(1, Ordering::Relaxed);
+        let statements = match (v + number) % 4 {
+            0 => vec![format!("INSERT INTO s.t (k, v) VALUES ({v}, {v})")],
+            1 => vec![format!("UPDATE s.t SET k = {v}, v = {v} WHERE id = {}", v % 2000 + 1)],
+            2 => vec![format!("DELETE FROM s.t WHERE id = {}", v % 2000 + 1)],
+            _ => vec![
+                "BEGIN".to_owned(),
+                format!("INSERT INTO s.t (k, v) VALUES ({v}, {v})"),
+                format!("UPDATE s.t SET k = k + 1 WHERE id = {}", v % 2000 + 1),
+                "COMMIT".to_owned(),
+            ],
+        };
+        for statement in statements {
+            match conn.query_drop(&statement).await {
+                Ok(()) => {}
+                // Deadlocks and lost conflicts end the transaction.
+                Err(mysql_async::Error::Server(e)) if matches!(e.code, 1213 | 9007 | 8028) => {
+                    conn.query_drop("ROLLBACK").await?;
+                    break;
+                }
+                Err(error) => return Err(error).context(statement),
+            }
+        }
+        done += 1;
+    }
+    Ok(done)
+}
+
+/// A table that looks empty gets a primary key while others insert: every row that was acknowledged is there.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn what_is_inserted_while_an_empty_table_changes_is_kept() -> Result<()> {
+    let mut db = Playground::start()?;
+    let second = SqlServer::start(&db)?;
+    let mut conn = db.connect("").await?;
+    conn.query_drop("CREATE DATABASE s").await?;
+    for round in 0..15 {
+        conn.query_drop(format!("CREATE TABLE s.t{round} (id INT NOT NULL, k INT)")).await?;
+        let server = if round % 2 == 0 { db.ports.sql } else { second.port };
+        let mut writer = rutile_tests::process::connect(server, "").await?;
+        let known = format!("SELECT COUNT(*) FROM information_schema.tables WHERE table_name = 't{round}'");
+        wait_until(&mut writer, &known, 1).await?;
+        let writing = tokio::spawn(async move {
+            for id in 0..40 {
+                writer.query_drop(format!("INSERT INTO s.t{round} VALUES ({id}, {id})")).await?;
+            }
+            Ok::<_, mysql_async::Error>(())
+        });
+        match conn.query_drop(format!("ALTER TABLE s.t{round} ADD PRIMARY KEY (id)")).await {
+            // It came late and found rows.
+            Ok(()) | Err(mysql_async::Error::Server(_)) => {}
+            Err(error) => return Err(error.into()),
+        }
+        writing.await??;
+        wait_until(&mut conn, &format!("SELECT COUNT(*) FROM s.t{round}"), 40).await?;
+    }
+    drop(second);
+    db.stop()
+}
+
+/// Rows that a transaction reports as committed are not gone with a table that was emptied or dropped meanwhile.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_table_ends_after_the_transactions_that_use_it() -> Result<()> {
+    let mut db = Playground::start()?;
+    let second = SqlServer::start(&db)?;
+    let mut conn = db.connect("").await?;
+    conn.query_drop("CREATE DATABASE s").await?;
+    for server in [db.ports.sql, second.port] {
+        for ending in ["TRUNCATE s.t", "DROP TABLE s.t", "DROP DATABASE s"] {
+            conn.query_drop("CREATE DATABASE IF NOT EXISTS s").await?;
+            conn.query_drop("CREATE TABLE IF NOT EXISTS s.t (id INT PRIMARY KEY)").await?;
+            let mut writer = rutile_tests::process::connect(server, "").await?;
+            writer.query_drop("BEGIN").await?;
+            writer.query_drop("INSERT INTO s.t VALUES (1)").await?;
+            let mut changer = db.connect("").await?;
+            let change = tokio::spawn(async move { changer.query_drop(ending).await });
+            let waiting = "SELECT COUNT(*) FROM information_schema.processlist WHERE state LIKE 'waiting for %' AND (info LIKE 'TRUNC%' OR info LIKE 'DROP%')";
+            wait_until(&mut conn, waiting, 1).await?;
+            ensure!(!change.is_finished(), "{ending} did not wait for the transaction");
+            // Who has the table already goes on; who comes now waits for the change.
+            writer.query_drop("INSERT INTO s.t VALUES (2)").await?;
+            let mut late = rutile_tests::process::connect(server, "").await?;
+            let late = tokio::spawn(async move { late.query_drop("INSERT INTO s.t VALUES (3)").await });
+            writer.query_drop("COMMIT").await?;
+            change.await?.with_context(|| ending.to_owned())?;
+            // A server that has not heard of the change yet may insert before it.
+            let late = late.await?;
+            match ending {
+                "TRUNCATE s.t" => {
+                    late.context("an INSERT after TRUNCATE")?;
+                    if server == db.ports.sql {
+                        wait_until(&mut conn, "SELECT COALESCE(SUM(id), 0) FROM s.t", 3).await?;
+                    }
+                }
+                _ if server == db.ports.sql => {
+                    ensure!(late.is_err(), "{ending}: a row went into a table that is gone");
+                }
+                _ => {}
+            }
+        }
+    }
+    drop(second);
+    db.stop()
+}
+
+/// Another server that rewrites a row keeps the value of a column that was added a moment ago.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_column_keeps_its_values_on_every_server() -> Result<()> {
+    let mut db = Playground::start()?;
+    let second = SqlServer::start(&db)?;
+    let mut conn = db.connect("").await?;
+    conn.query_drop("CREATE DATABASE s").await?;
+    conn.query_drop("CREATE TABLE s.t (id INT PRIMARY KEY, k INT NOT NULL)").await?;
+    let rows: Vec<String> = (0..50).map(|id| format!("({id}, 0)")).collect();
+    conn.query_drop(format!("INSERT INTO s.t VALUES {}", rows.join(","))).await?;
+    let stop = Arc::new(AtomicBool::new(false));
+    let mut writer = rutile_tests::process::connect(second.port, "").await?;
+    let stopped = Arc::clone(&stop);
+    let writing = tokio::spawn(async move {
+        let mut id = 0;
+        while !stopped.load(Ordering::Relaxed) {
+            writer.query_drop(format!("UPDATE s.t SET k = k + 1 WHERE id = {id}")).await?;
+            id = (id + 1) % 50;
+        }
+        Ok::<_, mysql_async::Error>(())
+    });
+    for round in 0..8 {
+        conn.query_drop("ALTER TABLE s.t ADD COLUMN c INT NOT NULL DEFAULT 7 FIRST").await?;
+        conn.query_drop("UPDATE s.t SET c = 1000 + id").await?;
+        tokio::time::sleep(Duration::from_millis(30)).await;
+        let lost: Vec<(i64, i64)> = conn.query("SELECT id, c FROM s.t WHERE c <> 1000 + id").await?;
+        ensure!(lost.is_empty(), "round {round}: {lost:?}");
+        conn.query_drop("ALTER TABLE s.t DROP COLUMN c").await?;
+    }
+    stop.store(true, Ordering::Relaxed);
+    writing.await??;
+    drop(second);
+    db.stop()
+}
+
+/// A statement that is planned for long holds up no change of tables that it does not name.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn planning_holds_up_no_change_of_other_tables() -> Result<()> {
+    let mut db = Playground::start()?;
+    let mut conn = db.connect("").await?;
+    conn.query_drop("CREATE DATABASE s").await?;
+    conn.query_drop("CREATE TABLE s.t (id INT PRIMARY KEY, a INT, b INT)").await?;
+    conn.query_drop("CREATE TABLE s.other (id INT PRIMARY KEY, k INT)").await?;
+    conn.query_drop("INSERT INTO s.other VALUES (1, 1), (2, 2)").await?;
+    let joins: String = (1..61).map(|n| format!(" JOIN t t{n} ON t{n}.a = t{}.b", n - 1)).collect();
+    let query = format!("EXPLAIN SELECT COUNT(*) FROM t t0{joins}");
+    let mut planner = db.connect("s").await?;
+    let stop = Arc::new(AtomicBool::new(false));
+    let planning = tokio::spawn({
+        let stop = Arc::clone(&stop);
+        async move {
+            while !stop.load(Ordering::Relaxed) {
+                planner.query_drop(query.as_str()).await?;
+            }
+            Ok::<_, mysql_async::Error>(())
+        }
+    });
+    for round in 0..3 {
+        let change = conn.query_drop(format!("ALTER TABLE s.other ADD INDEX k{round} (k)"));
+        tokio::time::timeout(Duration::from_secs(20), change)
+            .await
+            .context("the change waits for a planner")??;
+        check_index(&mut conn, "s.other", &format!("k{round}"), "k").await?;
+    }
+    stop.store(true, Ordering::Relaxed);
+    planning.await??;
+    drop(conn);
+    db.stop()
+}
+
+/// A transaction does not take a table for empty whose rows were stored anew after the moment that it reads.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_old_snapshot_does_not_see_a_new_table() -> Result<()> {
+    let mut db = Playground::start()?;
+    let (mut reader, mut changer) = (db.connect("").await?, db.connect("").await?);
+    changer.query_drop("CREATE DATABASE s").await?;
+    for (table, change) in [
+        ("a", "ALTER TABLE s.a MODIFY v VARCHAR(10)"),
+        ("b", "TRUNCATE s.b"),
+        ("c", "CREATE TABLE s.d (id INT)"),
+    ] {
+        changer.query_drop(format!("CREATE TABLE s.{table} (id INT PRIMARY KEY, v INT)")).await?;
+        changer.query_drop(format!("INSERT INTO s.{table} VALUES (1, 1)")).await?;
+        for snapshot in ["START TRANSACTION WITH CONSISTENT SNAPSHOT", "START TRANSACTION"] {
+            reader.query_drop(snapshot).await?;
+            if snapshot.ends_with("SNAPSHOT") {
+                changer.query_drop(change).await?;
+            }
+            let read = if table == "c" { "SELECT * FROM s.d" } else { &format!("SELECT * FROM s.{table}") };
+            let read = reader.query_drop(read).await;
+            let refused = matches!(&read, Err(mysql_async::Error::Server(e)) if e.code == 1412);
+            ensure!(refused == snapshot.ends_with("SNAPSHOT"), "{change}: {read:?}");
+            reader.query_drop("COMMIT").await?;
+        }
+    }
+    db.stop()
+}
+
+/// Writes to rows below `rows` until told to stop: changes, swaps, removals and new ones. Answers how many statements were carried out.
+async fn disturb(mut conn: Conn, number: i64, rows: i64, stop: Arc<AtomicBool>) -> Result<u64> {
+    const DUPLICATE_OR_DEADLOCK: [u16; 2] = [1062, 1213];
+    let mut done = 0;
+    for round in 0_i64.. {
+        if stop.load(Ordering::Relaxed) {
+            break;
+        }
+        let id = (round * 7919 + number * 31) % rows;
+        let statement = match round % 4 {
+            0 => format!("UPDATE t SET a = a + 1, v = 'changed' WHERE id = {id}"),
+            1 => format!("UPDATE t SET u = {} WHERE id = {id}", 1_000_000 + round * 8 + number),
+            2 => format!("DELETE FROM t WHERE id = {id}"),
+            _ => format!(
+                "INSERT INTO t (id, a, u, v) VALUES ({id}, {round}, {}, 'new')",
+                2_000_000 + round * 8 + number
+            ),
+        };
+        match conn.query_drop(&statement).await {
+            Ok(()) => done += 1,
+            Err(mysql_async::Error::Server(error)) if DUPLICATE_OR_DEADLOCK.contains(&error.code) => {}
+            Err(error) => return Err(error).context(statement),
+        }
+    }
+    Ok(done)
+}
+
+/// Rows are stored anew while two servers write to them: nothing that was committed is lost or comes back.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rows_are_stored_anew_while_others_write() -> Result<()> {
+    const ROWS: i64 = 6000;
+    let _permit = Permit::acquire(Weight::CpuHeavy);
+    let mut db = Playground::start()?;
+    let second = SqlServer::start(&db)?;
+    let mut conn = db.connect("").await?;
+    conn.query_drop("CREATE DATABASE s").await?;
+    conn.query_drop("USE s").await?;
+    conn.query_drop("CREATE TABLE t (id BIGINT PRIMARY KEY, a BIGINT, u BIGINT, v VARCHAR(20), KEY a (a), UNIQUE KEY u (u))")
+        .await?;
+    for first in (0..ROWS).step_by(1000) {
+        let rows: Vec<_> =
+            (first..first + 1000).map(|id| format!("({id}, {}, {id}, 'old')", id % 50)).collect();
+        conn.query_drop(format!("INSERT INTO t VALUES {}", rows.join(","))).await?;
+    }
+    let stop = Arc::new(AtomicBool::new(false));
+    let mut writers = Vec::new();
+    for (number, port) in [db.ports.sql, second.port, second.port].into_iter().enumerate() {
+        let writer = rutile_tests::process::connect(port, "s").await?;
+        writers.push(tokio::spawn(disturb(writer, number as i64, ROWS, Arc::clone(&stop))));
+    }
+    for change in [
+        "MODIFY a INT",
+        "MODIFY v VARCHAR(20) CHARACTER SET latin1, MODIFY a BIGINT",
+        "ADD UNIQUE KEY (id), DROP PRIMARY KEY, ADD PRIMARY KEY (u)",
+        "DROP PRIMARY KEY, ADD PRIMARY KEY (id), ADD COLUMN w BIGINT AS (a * 2) STORED, ADD KEY w (w)",
+    ] {
+        conn.query_drop(format!("ALTER TABLE t {change}")).await.with_context(|| change.to_owned())?;
+        conn.query_drop("ADMIN CHECK TABLE t").await.with_context(|| change.to_owned())?;
+        check_index(&mut conn, "t", "a", "a").await?;
+        check_index(&mut conn, "t", "u", "u").await?;
+    }
+    // What does not fit ends the change, and nothing else.
+    conn.query_drop("INSERT INTO t (id, a, u, v) VALUES (-1, 70000, -1, 'long enough')").await?;
+    for (change, code) in
+        [("MODIFY a SMALLINT", 1264), ("MODIFY v VARCHAR(5)", 1265), ("ADD UNIQUE KEY (v)", 1062)]
+    {
+        match conn.query_drop(format!("ALTER TABLE t {change}")).await {
+            Err(mysql_async::Error::Server(error)) if error.code == code => {}
+            other => anyhow::bail!("{change}: {other:?}"),
+        }
+    }
+    stop.store(true, Ordering::Relaxed);
+    for writer in writers {
+        ensure!(writer.await?? > 0, "a writer has done nothing");
+    }
+    conn.query_drop("ADMIN CHECK TABLE t").await?;
+    for index in ["a", "u", "w"] {
+        check_index(&mut conn, "t", index, index).await?;
+    }
+    db.stop()
+}

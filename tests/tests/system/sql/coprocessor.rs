@@ -1,0 +1,339 @@
+//! What stores compute is what the SQL server would: over many regions, while they split, with own writes, and when it is stopped.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use mysql_async::prelude::Queryable;
+use mysql_async::{Conn, Row};
+use rutile_client::Client;
+use rutile_proto::codec;
+use rutile_tests::limiter::{Permit, Weight};
+use rutile_tests::process::Playground;
+
+const ROWS: i64 = 20_000;
+
+/// Filters, groups, first rows and orders, over rows and over an index.
+const QUERIES: [&str; 17] = [
+    "SELECT g, COUNT(*), MAX(id) FROM t GROUP BY g",
+    "SELECT COUNT(n), SUM(v), MAX(s) FROM t FORCE INDEX (g) WHERE g BETWEEN 3 AND 9 AND d > '2021-01-01'",
+    "SELECT /*+ MERGE_JOIN(a) */ COUNT(*), SUM(b.v) FROM t a LEFT JOIN t b ON a.id = b.id AND a.v > b.g",
+    "SELECT COUNT(*), COUNT(n), SUM(v), MIN(s), MAX(d) FROM t",
+    "SELECT COUNT(*) FROM t WHERE v > 500 AND s LIKE 'name 1%'",
+    "SELECT g, COUNT(*), SUM(v), AVG(v), MIN(id), MAX(s) FROM t GROUP BY g ORDER BY g",
+    "SELECT s, COUNT(*) FROM t WHERE id % 7 = 3 GROUP BY s ORDER BY s",
+    "SELECT DISTINCT g, n FROM t ORDER BY g, n",
+    "SELECT id, v FROM t ORDER BY v DESC, id LIMIT 7, 11",
+    "SELECT id, s FROM t WHERE g = 3 ORDER BY id LIMIT 25",
+    "SELECT id, s FROM t ORDER BY id DESC LIMIT 300",
+    "SELECT STDDEV(v), BIT_XOR(id), BIT_OR(g) FROM t WHERE d >= '2021-03-01'",
+    "SELECT YEAR(d), COUNT(DISTINCT g) FROM t GROUP BY YEAR(d) ORDER BY 1",
+    "SELECT COUNT(*), SUM(g) FROM t FORCE INDEX (g) WHERE g BETWEEN 2 AND 40",
+    "SELECT g, COUNT(*) FROM t FORCE INDEX (g) GROUP BY g ORDER BY g DESC LIMIT 5",
+    "SELECT COUNT(*) FROM t a JOIN t b ON a.id = b.id + 1 WHERE a.v < b.v",
+    "SELECT UPPER(s), LENGTH(long_text), long_text LIKE '%x19%' FROM t WHERE id IN (19, 119, 12345) OR v = 3.25 ORDER BY id",
+];
+
+async fn answers(conn: &mut Conn, in_stores: bool) -> Result<Vec<String>> {
+    conn.query_drop(format!("SET rutile_coprocessor = {}", u8::from(in_stores))).await?;
+    let mut all = Vec::new();
+    for query in QUERIES {
+        let rows: Vec<Row> = conn.query(query).await.with_context(|| query.to_owned())?;
+        let text: Vec<_> = rows.into_iter().map(|row| format!("{:?}", row.unwrap())).collect();
+        all.push(text.join("\n"));
+    }
+    Ok(all)
+}
+
+async fn compare(conn: &mut Conn) -> Result<()> {
+    conn.query_drop("START TRANSACTION WITH CONSISTENT SNAPSHOT").await?;
+    let here = answers(conn, false).await?;
+    let there = answers(conn, true).await?;
+    conn.query_drop("COMMIT").await?;
+    for ((query, here), there) in QUERIES.iter().zip(&here).zip(&there) {
+        ensure!(here == there, "{query}:\nhere\n{here}\nin the stores\n{there}");
+    }
+    Ok(())
+}
+
+async fn fill(conn: &mut Conn) -> Result<()> {
+    conn.query_drop("CREATE DATABASE c").await?;
+    conn.query_drop("USE c").await?;
+    let columns =
+        "id BIGINT PRIMARY KEY, g INT, v DECIMAL(10,2), s VARCHAR(30), d DATE, n INT, long_text TEXT";
+    conn.query_drop(format!("CREATE TABLE t ({columns}, KEY g (g))")).await?;
+    for first in (0..ROWS).step_by(2000) {
+        let row = |id: i64| {
+            let n = if id % 5 == 0 { "NULL".to_owned() } else { (id % 3).to_string() };
+            let (year, month) = (2020 + id % 4, 1 + id % 12);
+            let long = format!("x{id} ").repeat((id % 100) as usize);
+            format!(
+                "({id}, {}, {}.25, 'Name {}', '{year}-{month}-11', {n}, '{long}')",
+                id % 50,
+                id * 37 % 1000,
+                id % 30
+            )
+        };
+        let rows: Vec<_> = (first..first + 2000).map(row).collect();
+        conn.query_drop(format!("INSERT INTO t VALUES {}", rows.join(","))).await?;
+    }
+    Ok(())
+}
+
+/// Finds the table by what its keys look like: the id is not shown.
+async fn row_key_prefix(client: &Client) -> Result<Vec<u8>> {
+    let snapshot = client.snapshot(client.timestamp().await?);
+    let mut best = (0, Vec::new());
+    for id in 1..400i64 {
+        let mut prefix = b"t".to_vec();
+        codec::encode_i64(&mut prefix, id);
+        prefix.extend_from_slice(b"_r");
+        let mut scanner = snapshot.scan(rutile_client::KeyRange::prefix(&prefix), Default::default());
+        let mut rows = 0;
+        while rows < 5000
+            && let Some(page) = scanner.next_page().await?
+        {
+            rows += page.len();
+        }
+        if rows > best.0 {
+            best = (rows, prefix);
+        }
+    }
+    ensure!(best.0 >= 5000, "the table is not found");
+    Ok(best.1)
+}
+
+fn split_key(prefix: &[u8], handle: i64) -> Vec<u8> {
+    let mut key = prefix.to_vec();
+    codec::encode_i64(&mut key, handle);
+    key
+}
+
+/// The execution info of the gathering node of EXPLAIN ANALYZE.
+async fn gathered(conn: &mut Conn, query: &str) -> Result<String> {
+    let lines: Vec<Row> = conn.query(format!("EXPLAIN ANALYZE {query}")).await?;
+    let cell = |row: &Row, at: usize| row.get::<String, _>(at).unwrap_or_default();
+    let line = lines.iter().find(|row| cell(row, 0).contains("Gather"));
+    let line = line.with_context(|| format!("nothing is gathered for {query}"))?;
+    Ok((0..line.len()).map(|at| cell(line, at)).find(|text| text.contains("regions:")).unwrap_or_default())
+}
+
+fn number(info: &str, name: &str) -> Result<u64> {
+    let at = info.find(name).with_context(|| format!("no {name} in {info}"))? + name.len();
+    let digits: String = info[at..].chars().take_while(char::is_ascii_digit).collect();
+    Ok(digits.parse()?)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stores_compute_what_the_server_would() -> Result<()> {
+    let _permit = Permit::acquire(Weight::CpuHeavy);
+    let db = Playground::start_with(&["--kv", "3"])?;
+    let mut conn = db.connect("").await?;
+    fill(&mut conn).await?;
+    compare(&mut conn).await.context("in one region")?;
+
+    // Regions are cut while the queries run.
+    let client = Client::connect(&[format!("127.0.0.1:{}", db.ports.pd)]).await?;
+    let prefix = row_key_prefix(&client).await?;
+    let cutting = Arc::new(AtomicBool::new(true));
+    let cutter = tokio::spawn({
+        let (client, prefix, cutting) = (client.clone(), prefix.clone(), Arc::clone(&cutting));
+        async move {
+            for step in 1..40 {
+                client.split_region(&split_key(&prefix, step * 500)).await?;
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+            cutting.store(false, Ordering::Relaxed);
+            anyhow::Ok(())
+        }
+    });
+    while cutting.load(Ordering::Relaxed) && !cutter.is_finished() {
+        compare(&mut conn).await.context("while regions are cut")?;
+    }
+    cutter.await??;
+    compare(&mut conn).await.context("in many regions")?;
+
+    let groups = "SELECT g, SUM(v) FROM t GROUP BY g";
+    let info = gathered(&mut conn, groups).await?;
+    ensure!(number(&info, "regions:")? >= 20, "{info}");
+    ensure!(number(&info, "scanned keys:")? == ROWS as u64, "{info}");
+    let rows = gathered(&mut conn, "SELECT * FROM t WHERE id >= 0 AND v >= 0").await?;
+    let (few, all) = (number(&info, "bytes:")?, number(&rows, "bytes:")?);
+    println!("{few} bytes for the groups, {all} for the rows");
+
+    // What the transaction has written itself counts.
+    conn.query_drop("BEGIN").await?;
+    conn.query_drop("INSERT INTO t (id, g, v) VALUES (1000000, 7, 1.5)").await?;
+    conn.query_drop("DELETE FROM t WHERE id = 7").await?;
+    let counted: Option<(i64, i64)> = conn.query_first("SELECT COUNT(*), MAX(id) FROM t").await?;
+    ensure!(counted == Some((ROWS, 1_000_000)), "{counted:?}");
+    conn.query_drop("ROLLBACK").await?;
+    let counted: Option<i64> = conn.query_first("SELECT COUNT(*) FROM t").await?;
+    ensure!(counted == Some(ROWS), "{counted:?}");
+    drop(conn);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_killed_query_stops_in_the_stores() -> Result<()> {
+    let _permit = Permit::acquire(Weight::CpuHeavy);
+    let db = Playground::start()?;
+    let mut conn = db.connect("").await?;
+    fill(&mut conn).await?;
+    let id: Option<u64> = conn.query_first("SELECT CONNECTION_ID()").await?;
+    let id = id.context("no connection id")?;
+    let mut killer = db.connect("").await?;
+    let long = "SELECT COUNT(*) FROM t a, t b, t c WHERE MD5(CONCAT(a.s, b.s, c.s)) = 'x'";
+    let begun = Instant::now();
+    let (killed, answer) = tokio::join!(
+        async {
+            loop {
+                let running: Option<i64> = killer
+                    .query_first("SELECT COUNT(*) FROM information_schema.processlist WHERE info LIKE 'SELECT COUNT(*) FROM t a%'")
+                    .await?;
+                if running == Some(1) {
+                    return killer.query_drop(format!("KILL QUERY {id}")).await;
+                }
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        },
+        conn.query_drop(long)
+    );
+    killed?;
+    match answer {
+        Err(mysql_async::Error::Server(error)) => ensure!(error.code == 1317, "{error}"),
+        other => anyhow::bail!("the query was not killed: {other:?}"),
+    }
+    ensure!(begun.elapsed() < Duration::from_secs(60), "killed after {:?}", begun.elapsed());
+    let counted: Option<i64> = conn.query_first("SELECT COUNT(*) FROM t").await?;
+    ensure!(counted == Some(ROWS), "{counted:?}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn plans_within_plans_are_measured() -> Result<()> {
+    let db = Playground::start_with(&[])?;
+    let mut conn = db.connect("").await?;
+    fill(&mut conn).await?;
+    let lines = async |conn: &mut Conn, query: &str| -> Result<Vec<Vec<String>>> {
+        let rows: Vec<Row> = conn.query(format!("EXPLAIN ANALYZE {query}")).await?;
+        let cells = |row: Row| (0..row.len()).map(|at| row.get(at).unwrap_or_default()).collect();
+        Ok(rows.into_iter().map(cells).collect())
+    };
+    let rows_of = |lines: &[Vec<String>], name: &str| -> Result<String> {
+        let line = lines.iter().find(|line| line[0].contains(name));
+        Ok(line.with_context(|| format!("no {name} in {lines:?}"))?[2].clone())
+    };
+
+    let joined = "SELECT /*+ INL_JOIN(b) */ COUNT(*) FROM t a JOIN t b ON b.id = a.g WHERE a.id < 300";
+    let plan = lines(&mut conn, joined).await?;
+    let inner = plan.iter().skip_while(|line| !line[0].contains("IndexJoin")).last();
+    let inner = inner.context("no index join")?;
+    // Each of the 50 keys is looked up once for every batch of outer rows.
+    let looked_up: u64 = inner[2].parse()?;
+    ensure!((50..=300).contains(&looked_up) && looked_up.is_multiple_of(50), "{plan:?}");
+
+    let plan = lines(&mut conn, "SELECT COUNT(*) FROM t WHERE v > (SELECT AVG(v) FROM t)").await?;
+    ensure!(plan.iter().any(|line| line[0].contains("Subquery")), "{plan:?}");
+    ensure!(plan.iter().all(|line| line.len() == plan[0].len()), "{plan:?}");
+
+    let correlated = "SELECT (SELECT MAX(b.v) FROM t b WHERE b.id = a.g + 1) FROM t a WHERE a.id < 10";
+    let plan = lines(&mut conn, correlated).await?;
+    ensure!(rows_of(&plan, "Apply").is_ok() || plan.len() > 2, "{plan:?}");
+    drop(conn);
+    Ok(())
+}
+
+/// Sums over a table that is scanned again and again stay the same while others move amounts between its rows: what stores keep of
+/// scans is never older than the snapshot.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn repeated_scans_see_every_write() -> Result<()> {
+    const WRITERS: i64 = 3;
+    const DEADLOCK: u16 = 1213;
+    let _permit = Permit::acquire(Weight::CpuHeavy);
+    let mut db = Playground::start()?;
+    let mut conn = db.connect("").await?;
+    fill(&mut conn).await?;
+    let end = Instant::now() + Duration::from_secs(8);
+    let mut writers = Vec::new();
+    for writer in 0..WRITERS {
+        let mut conn = db.connect("c").await?;
+        writers.push(tokio::spawn(async move {
+            let mut moved = 0;
+            while Instant::now() < end {
+                let (from, to) = (moved * 7919 % ROWS, (moved * 104_729 + writer + 1) % ROWS);
+                // One statement: both rows or none.
+                let update =
+                    format!("UPDATE t SET g = g + IF(id = {from}, -1, 1) WHERE id IN ({from}, {to})");
+                if from != to {
+                    match conn.query_drop(update).await {
+                        Err(mysql_async::Error::Server(error)) if error.code == DEADLOCK => continue,
+                        updated => updated?,
+                    }
+                    moved += 1;
+                    let own = format!("SELECT COUNT(*) FROM t WHERE id = {to} AND v < -{writer}.5");
+                    ensure!(conn.query_first::<u64, _>(own).await? == Some(0), "no such row");
+                }
+                // Long enough, now and then, for two scans without a write.
+                let pause = if moved % 5 == 0 { 300 } else { 5 };
+                tokio::time::sleep(Duration::from_millis(pause)).await;
+            }
+            Ok(moved)
+        }));
+    }
+    let sum = "SELECT CAST(SUM(g) AS SIGNED), COUNT(*) FROM t WHERE v >= 0";
+    let before: Option<(i64, i64)> = conn.query_first(sum).await?;
+    let mut scans = 0;
+    while Instant::now() < end {
+        let now = conn.query_first(sum).await?;
+        ensure!(now == before, "{now:?} after {before:?}");
+        // What was written is seen at once.
+        conn.query_drop(format!("UPDATE t SET n = {scans} WHERE id = {}", scans % ROWS)).await?;
+        let seen: Option<i64> =
+            conn.query_first(format!("SELECT COUNT(*) FROM t WHERE n = {scans} AND v >= 0")).await?;
+        ensure!(seen >= Some(1), "the write of scan {scans} is not seen");
+        scans += 1;
+    }
+    conn.query_drop("SET rutile_result_cache = OFF").await?;
+    let info = gathered(&mut conn, sum).await?;
+    let (scanned, kept) = (number(&info, "scanned keys:")?, number(&info, "kept keys:")?);
+    ensure!(scanned == ROWS as u64 && kept > scanned / 2, "{info}");
+    for writer in writers {
+        ensure!(writer.await?? > 0);
+    }
+    db.stop()
+}
+
+/// An answer is used again only by who would get the same, and the parts of a region come in their order.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn answers_are_kept_while_nothing_changes() -> Result<()> {
+    let mut db = Playground::start()?;
+    let mut conn = db.connect("").await?;
+    fill(&mut conn).await?;
+    conn.query_drop("CREATE TABLE u (id INT PRIMARY KEY, v INT)").await?;
+    conn.query_drop("INSERT INTO u SELECT a.id * 10 + b.id, 1 FROM t a JOIN t b ON b.id < 10").await?;
+    let sum = "SELECT SUM(v) FROM u WHERE CRC32(id) >= 0";
+    let mut older = Vec::new();
+    for round in 0..5 {
+        let wanted = Some(ROWS * 10 + round);
+        // Others write to the region now and then: leases, statistics.
+        let mut tries = 0..100;
+        while number(&gathered(&mut conn, sum).await?, "kept answers:")? == 0 {
+            tries.next().context("no answer is kept")?;
+        }
+        ensure!(conn.query_first(sum).await? == wanted, "round {round}");
+        let mut reader = db.connect("c").await?;
+        reader.query_drop("START TRANSACTION WITH CONSISTENT SNAPSHOT").await?;
+        older.push((reader, wanted));
+        for (reader, then) in &mut older {
+            ensure!(reader.query_first(sum).await? == *then, "an older snapshot in round {round}");
+        }
+        conn.query_drop(format!("UPDATE u SET v = v + 1 WHERE id = {}", round * 40_000)).await?;
+    }
+    let some: Vec<i64> = conn.query("SELECT id FROM u WHERE id % 1000 = 0").await?;
+    ensure!(some.into_iter().eq((0..ROWS * 10).step_by(1000)));
+    let timed = "SELECT MAX(NOW(6) + INTERVAL v SECOND) FROM u";
+    ensure!(conn.query_first::<String, _>(timed).await? != conn.query_first(timed).await?);
+    db.stop()
+}

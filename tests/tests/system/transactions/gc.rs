@@ -1,0 +1,117 @@
+//! Removal of old row versions under SQL sessions.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, ensure};
+use mysql_async::prelude::Queryable;
+use rutile_tests::process::Playground;
+use rutile_tests::wait::until_async;
+use tikv_client::{Timestamp, TransactionClient, TransactionOptions};
+
+const SETTINGS: &str = "[sql]\ngc_life_time_seconds = 1\n[kv.gc]\npoll-interval = '50ms'\n";
+
+/// Whether stores refuse to read at `ts`.
+async fn is_gone(kv: &TransactionClient, ts: &Timestamp) -> bool {
+    let mut snapshot = kv.snapshot(ts.clone(), TransactionOptions::new_optimistic());
+    snapshot.get("no such key".to_owned()).await.is_err()
+}
+
+async fn until_gone(kv: &TransactionClient, ts: &Timestamp) -> Result<()> {
+    until_async("the safe point advances", async || Ok(is_gone(kv, ts).await)).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_session_reads_its_snapshot_as_long_as_it_wants() -> Result<()> {
+    let mut db = Playground::start_configured(SETTINGS)?;
+    let kv = TransactionClient::new(vec![format!("127.0.0.1:{}", db.ports.pd)]).await?;
+    let (mut reader, mut writer) = (db.connect("").await?, db.connect("").await?);
+    writer.query_drop("CREATE DATABASE g").await?;
+    writer.query_drop("CREATE TABLE g.t (id INT PRIMARY KEY, v INT)").await?;
+    writer.query_drop("INSERT INTO g.t VALUES (1, 10), (2, 20), (3, 30)").await?;
+    let before = kv.current_timestamp().await?;
+    reader.query_drop("START TRANSACTION WITH CONSISTENT SNAPSHOT").await?;
+    writer.query_drop("UPDATE g.t SET v = v + 1").await?;
+    writer.query_drop("DELETE FROM g.t WHERE id = 2").await?;
+    let after = kv.current_timestamp().await?;
+
+    until_gone(&kv, &before).await?;
+    let begun = Instant::now();
+    while begun.elapsed() < Duration::from_secs(3) {
+        ensure!(!is_gone(&kv, &after).await, "the safe point passed an open transaction");
+        let rows: Vec<(i32, i32)> = reader.query("SELECT id, v FROM g.t ORDER BY id").await?;
+        ensure!(rows == [(1, 10), (2, 20), (3, 30)], "{rows:?}");
+    }
+    reader.query_drop("COMMIT").await?;
+    // The session lives on without a transaction, and holds nothing back.
+    until_gone(&kv, &after).await?;
+    let rows: Vec<(i32, i32)> = reader.query("SELECT id, v FROM g.t ORDER BY id").await?;
+    ensure!(rows == [(1, 11), (3, 31)], "{rows:?}");
+    drop((reader, writer));
+    db.stop()
+}
+
+/// Keys of rows and indexes that the stores have.
+async fn stored_keys(kv: &TransactionClient) -> Result<usize> {
+    let mut snapshot = kv.snapshot(kv.current_timestamp().await?, TransactionOptions::new_optimistic());
+    Ok(snapshot.scan_keys("t".to_owned().."u".to_owned(), 100_000).await?.count())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn dropped_tables_stay_until_nobody_can_read_them() -> Result<()> {
+    let mut db = Playground::start_configured(SETTINGS)?;
+    let kv = TransactionClient::new(vec![format!("127.0.0.1:{}", db.ports.pd)]).await?;
+    let (mut reader, mut writer) = (db.connect("").await?, db.connect("").await?);
+    writer.query_drop("CREATE DATABASE g").await?;
+    let rows: Vec<String> = (0..500).map(|i| format!("({i})")).collect();
+    for table in ["a", "b", "c"] {
+        writer.query_drop(format!("CREATE TABLE g.{table} (id INT PRIMARY KEY)")).await?;
+        writer.query_drop(format!("INSERT INTO g.{table} VALUES {}", rows.join(","))).await?;
+    }
+    reader.query_drop("START TRANSACTION WITH CONSISTENT SNAPSHOT").await?;
+    writer.query_drop("DROP TABLE g.a, g.b").await?;
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    ensure!(stored_keys(&kv).await? >= 1500, "a transaction is open that could read them");
+    reader.query_drop("COMMIT").await?;
+    until_async("the dropped tables are deleted", async || Ok(stored_keys(&kv).await? < 1000)).await?;
+    let count: Option<u64> = writer.query_first("SELECT COUNT(*) FROM g.c").await?;
+    ensure!(count == Some(500), "{count:?}");
+    drop((reader, writer));
+    db.stop()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_dropped_table_comes_back_until_it_is_garbage() -> Result<()> {
+    let mut db = Playground::start_configured(SETTINGS)?;
+    let kv = TransactionClient::new(vec![format!("127.0.0.1:{}", db.ports.pd)]).await?;
+    let (mut reader, mut writer) = (db.connect("").await?, db.connect("").await?);
+    writer.query_drop("CREATE DATABASE g").await?;
+    writer.query_drop("CREATE TABLE g.t (id INT PRIMARY KEY AUTO_INCREMENT, v INT, KEY (v))").await?;
+    writer.query_drop("INSERT INTO g.t (v) VALUES (10), (20)").await?;
+    // What somebody reads is no garbage.
+    reader.query_drop("START TRANSACTION WITH CONSISTENT SNAPSHOT").await?;
+    writer.query_drop("DROP TABLE g.t").await?;
+    writer.query_drop("RECOVER TABLE g.t").await?;
+    writer.query_drop("INSERT INTO g.t (v) VALUES (30)").await?;
+    writer.query_drop("TRUNCATE g.t").await?;
+    let taken = writer.query_drop("RECOVER TABLE g.t").await;
+    ensure!(matches!(&taken, Err(mysql_async::Error::Server(e)) if e.code == 1050), "{taken:?}");
+    writer.query_drop("FLASHBACK TABLE g.t TO before_it").await?;
+    let rows: Vec<i32> = writer.query("SELECT v FROM g.before_it WHERE v > 10 ORDER BY v").await?;
+    ensure!(rows == [20, 30], "{rows:?}");
+    writer.query_drop("ADMIN CHECK TABLE g.before_it").await?;
+    writer.query_drop("DROP DATABASE g").await?;
+    writer.query_drop("CREATE DATABASE g").await?;
+    writer.query_drop("RECOVER TABLE g.before_it").await?;
+    reader.query_drop("COMMIT").await?;
+    writer.query_drop("CREATE TABLE g.gone (id INT PRIMARY KEY)").await?;
+    writer.query_drop("DROP TABLE g.gone").await?;
+    until_gone(&kv, &kv.current_timestamp().await?).await?;
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    let late = writer.query_drop("RECOVER TABLE g.gone").await;
+    ensure!(matches!(&late, Err(mysql_async::Error::Server(e)) if e.code == 1105), "{late:?}");
+    // It is a table like others again.
+    let rows: Vec<i32> = writer.query("SELECT v FROM g.before_it ORDER BY id").await?;
+    ensure!(rows == [10, 20, 30], "{rows:?}");
+    drop((reader, writer));
+    db.stop()
+}
