@@ -58,11 +58,7 @@ pub fn field_type(column: &str, ty: &DataType, collate: Option<&str>, table: Col
         T::Year => match ty.length {
             None | Some(4) => FieldType::new(MysqlType::Year),
             Some(_) => {
-                return Err(Error::Mysql {
-                    code: 1818,
-                    state: "HY000",
-                    message: "Invalid display width. Use YEAR instead.".into(),
-                });
+                return Err(Error::InvalidYearWidth);
             }
         },
         T::Date => FieldType::date(),
@@ -100,14 +96,13 @@ fn vector(column: &str, numbers: Option<u64>) -> Result<FieldType> {
         Ok(numbers) if numbers <= VECTOR_NUMBERS_MAX => {
             Ok(FieldType::new(MysqlType::Vector).with_flen(numbers * 4))
         }
-        _ => {
-            let message = format!(
-                "Data size ({} Bytes, {numbers} dimensions) exceeds VECTOR max ({} Bytes, {VECTOR_NUMBERS_MAX} dimensions) for column: '{column}'",
-                numbers.saturating_mul(4),
-                VECTOR_NUMBERS_MAX * 4,
-            );
-            Err(Error::Mysql { code: 6137, state: "HY000", message })
-        }
+        _ => Err(Error::ExceedsVectorMaxDimensions {
+            bytes: numbers.saturating_mul(4),
+            dimensions: numbers,
+            max_bytes: VECTOR_NUMBERS_MAX * 4,
+            max_dimensions: VECTOR_NUMBERS_MAX,
+            column: column.to_owned(),
+        }),
     }
 }
 
@@ -279,18 +274,10 @@ fn members(column: &str, ty: &DataType, collate: Option<&str>, table: Collation)
     }
     if tp == MysqlType::Set {
         if elems.len() > 64 {
-            return Err(Error::Mysql {
-                code: 1097,
-                state: "HY000",
-                message: format!("Too many strings for column {column} and SET"),
-            });
+            return Err(Error::TooBigSet { column: column.to_string() });
         }
         if let Some(elem) = elems.iter().find(|elem| elem.contains(',')) {
-            return Err(Error::Mysql {
-                code: 1367,
-                state: "22007",
-                message: format!("Illegal set '{elem}' value found during parsing"),
-            });
+            return Err(Error::IllegalValueForType { value: elem.to_string() });
         }
     }
     let chars = |elem: &String| elem.chars().count() as u32;

@@ -86,6 +86,49 @@ errors! {
 
     NoBinaryLogging => 1381u16, "HY000", "You are not using binary logging";
 
+    // Privileges, roles and passwords.
+    PasswordNoMatch => 1133u16, "42000", "Can't find any matching row in the user table";
+    NonexistingGrant { user: String, host: String } => 1141u16, "42000", "There is no such grant defined for user '{user}' on host '{host}'";
+    IllegalGrantForTable => 1144u16, "42000", "Illegal GRANT/REVOKE command; please consult the manual to see which privileges can be used";
+    NonexistingTableGrant { user: String, host: String, table: String } => 1147u16, "42000", "There is no such grant defined for user '{user}' on host '{host}' on table '{table}'";
+    Syntax => 1149u16, "42000", "You have an error in your SQL syntax; check the manual that corresponds to your MySQL server version for the right syntax to use";
+    UserLimitReached { user: String, resource: String, max: u64 } => 1226u16, "42000", "User '{user}' has exceeded the '{resource}' resource (current value: {max})";
+    RevokeGrants => 1269u16, "HY000", "Can't revoke all privileges for one or more of the requested users";
+    CantCreateUserWithGrant => 1410u16, "42000", "You are not allowed to create a user with GRANT";
+    WrongStringLength { text: String, what: &'static str, max: usize } => 1470u16, "HY000", "String '{text}' is too long for {what} (should be no longer than {max})";
+    MustChangePassword => 1820u16, "HY000", "You must reset your password using ALTER USER statement before executing this statement.";
+    PasswordFormat => 1827u16, "HY000", "The password hash doesn't have the expected format.";
+    MustChangePasswordLogin => 1862u16, "HY000", "Your password has expired. To log in you must change it using a client that supports expired passwords.";
+    AccountHasBeenLocked { user: String, host: String } => 3118u16, "HY000", "Access denied for user '{user}'@'{host}'. Account is locked.";
+    UserDoesNotExist { user: String } => 3162u16, "HY000", "Authorization ID {user} does not exist.";
+    UserAlreadyExists { user: String } => 3163u16, "HY000", "Authorization ID {user} already exists.";
+    UnknownAuthId { id: String } => 3523u16, "HY000", "Unknown authorization ID {id}";
+    RoleNotGranted { role: String, user: String } => 3530u16, "HY000", "{role} is not granted to {user}";
+    RenameRole => 3532u16, "HY000", "Renaming of a role identifier is forbidden";
+    IllegalPrivilegeLevel { privilege: String } => 3619u16, "HY000", "Illegal privilege level specified for {privilege}";
+    MandatoryRole { role: String } => 3628u16, "HY000", "The role {role} is a mandatory role and can't be revoked or dropped. The restriction can be lifted by excluding the role identifier from the global variable mandatory_roles.";
+    CredentialsContradictToHistory { user: String, host: String } => 3638u16, "HY000", "Cannot use these credentials for '{user}@{host}' because they contradict the password history policy";
+    UnsupportedUseOfGrantAs => 3835u16, "HY000", "GRANT ... AS is currently supported only for global privileges.";
+    UnknownAuthIdOrAccessDeniedForGrantAs => 3836u16, "HY000", "Either some of the authorization IDs in the AS clause are invalid or the current user lacks privileges to execute the statement.";
+    SecondPasswordCannotBeEmpty { user: String } => 3878u16, "HY000", "Empty password can not be retained as second password for user {user}.";
+    IncorrectCurrentPassword => 3891u16, "HY000", "Incorrect current password. Specify the correct password which has to be replaced.";
+    MissingCurrentPassword => 3892u16, "HY000", "Current password needs to be specified in the REPLACE clause in order to change it.";
+    CurrentPasswordNotRequired => 3893u16, "HY000", "Do not specify the current password while changing it for other users.";
+    DynamicPrivilegeNotRegistered { privilege: String } => 3929u16, "HY000", "Dynamic privilege '{privilege}' is not registered with the server.";
+    AccountBlockedByPasswordLock { user: String, host: String, days: String, remaining: String, failures: u64 } => 3955u16, "HY000", "Access denied for user '{user}'@'{host}'. Account is blocked for {days} day(s) ({remaining} day(s) remaining) due to {failures} consecutive failed logins.";
+    InvalidUserAttributeJson => 3982u16, "HY000", "The user attribute must be a valid JSON object";
+    CannotUserReferencedAsDefiner { operation: &'static str, user: String } => 4006u16, "HY000", "Operation {operation} failed for {user} as it is referenced as a definer account in a view.";
+    RoleGrantedToItself { user: String, role: String } => 4027u16, "HY000", "User account {user} is directly or indirectly granted to the role {role}. The GRANT would create a loop";
+
+    // Files: LOAD DATA, SELECT INTO OUTFILE and the slow-query log.
+    CantCreateWriteFile { path: String, reason: String } => 1u16, "HY000", "Can't create/write to file '{path}' ({reason})";
+    CantReopenSlowLog { reason: String } => 1004u16, "HY000", "Can't reopen the slow-query log ({reason}); statements go on without it. See SHOW VARIABLES LIKE 'slow_query_log_file'";
+    CantWriteSlowLog { path: String, reason: String } => 1004u16, "HY000", "Can't write to the slow-query log '{path}' ({reason}). Name a file that this server may write: SET GLOBAL slow_query_log_file = '...'";
+    WrongFieldTerminators => 1083u16, "42000", "Field separator argument is not what is expected; check the manual";
+    TextfileNotReadable { path: String } => 1085u16, "HY000", "The file '{path}' must be in the database directory or be readable by all";
+    FileExists { path: String } => 1086u16, "HY000", "File '{path}' already exists";
+    LoadFromFixedSizeRowsToVar => 1409u16, "HY000", "Can't load value from file with fixed size rows to variable";
+
     // Prepared statements and cursors.
     UnknownStatement { handler: String, operation: &'static str } => 1243u16, "HY000", "Unknown prepared statement handler ({handler}) given to {operation}";
     NotPreparable => 1295u16, "HY000", "This command is not supported in the prepared statement protocol yet";
@@ -93,6 +136,7 @@ errors! {
     TooManyPlaceholders => 1390u16, "HY000", "Prepared statement contains too many placeholders";
     TooManyPrepared { max: u64 } => 1461u16, "42000", "Can't create more than max_prepared_stmt_count statements (current value: {max})";
     NoOpenCursor { id: u32 } => 1421u16, "HY000", "The statement ({id}) has no open cursor.";
+    LongDataTooLarge => 1105u16, "HY000", "Parameter of prepared statement which is set through mysql_send_long_data() is longer than 'max_allowed_packet' bytes";
 
     // Databases, tables, columns, indexes.
     DbCreateExists { db: String } => 1007u16, "HY000", "Can't create database '{db}'; database exists";
@@ -151,6 +195,27 @@ errors! {
     TooBigDisplayWidth { column: String, max: u64 } => 1439u16, "42000", "Display width out of range for column '{column}' (max = {max})";
     TableMustHaveVisibleColumn => 4028u16, "HY000", "A table must have at least one visible column.";
     DropPrimaryInvisible => 3522u16, "HY000", "A primary key index cannot be invisible";
+    TooBigSet { column: String } => 1097u16, "HY000", "Too many strings for column {column} and SET";
+    TrgDoesNotExist => 1360u16, "HY000", "Trigger does not exist";
+    IllegalValueForType { value: String } => 1367u16, "22007", "Illegal set '{value}' value found during parsing";
+    KeyPartZero { column: String } => 1391u16, "HY000", "Key part '{column}' length cannot be 0";
+    EventDoesNotExist { name: String } => 1539u16, "HY000", "Unknown event '{name}'";
+    TooLongTableComment { table: String, max: usize } => 1628u16, "HY000", "Comment for table '{table}' is too long (max = {max})";
+    TooLongFieldComment { column: String, max: usize } => 1629u16, "HY000", "The maximum supported character limit for the field, '{column}', has been exceeded (max = {max})";
+    TooLongIndexComment { index: String, max: usize } => 1688u16, "HY000", "Comment for index '{index}' is too long (max = {max})";
+    WrongFileName => 3121u16, "HY000", "The DATA DIRECTORY location must be in a known directory.";
+    JsonUsedAsKey { column: String } => 3152u16, "42000", "JSON column '{column}' supports indexing only via generated columns on a specified JSON path.";
+    TablespaceMissingWithName { name: String } => 3510u16, "HY000", "Tablespace {name} doesn't exist.";
+    NoSystemSchemaAccess => 3552u16, "HY000", "Access to system schema 'mysql' is rejected.";
+    TableWithoutPk => 3750u16, "HY000", "Unable to create or change a table without a primary key, when the system variable 'sql_require_primary_key' is set. Add a primary key to the table or unset this variable to avoid this message. Note that tables without a primary key can cause performance problems in row-based replication, so please consult your DBA before changing this setting.";
+    ConstraintNotFound { name: String } => 3940u16, "HY000", "Constraint '{name}' does not exist.";
+    EngineAttributeNotSupported => 3981u16, "HY000", "Storage engine 'InnoDB' does not support ENGINE_ATTRIBUTE.";
+    GipkColumnExists => 4108u16, "HY000", "Failed to generate invisible primary key. Column 'my_row_id' already exists.";
+    GipkFailedAutoincColumnExists => 4109u16, "HY000", "Failed to generate invisible primary key. Auto-increment column already exists.";
+    GipkColumnAlterNotAllowed => 4110u16, "HY000", "Altering generated invisible primary key column 'my_row_id' is not allowed.";
+    DropPkColumnToDropGipk => 4111u16, "HY000", "Please drop primary key column to be able to drop generated invisible primary key.";
+    NonScalarUsedAsKey { column: String } => 6134u16, "HY000", "Non-scalar (e.g., vector) column '{column}' cannot be used as key.";
+    ExceedsVectorMaxDimensions { bytes: u64, dimensions: u64, max_bytes: u32, max_dimensions: u32, column: String } => 6137u16, "HY000", "Data size ({bytes} Bytes, {dimensions} dimensions) exceeds VECTOR max ({max_bytes} Bytes, {max_dimensions} dimensions) for column: '{column}'";
 
     ValueForGenerated { column: String, table: String } => 3105u16, "HY000", "The value specified for generated column '{column}' in table '{table}' is not allowed.";
     NotForGenerated { what: &'static str } => 3106u16, "HY000", "'{what}' is not supported for generated columns.";
@@ -178,6 +243,89 @@ errors! {
     NoReferencedColumn { column: String, name: String, table: String } => 3734u16, "HY000", "Failed to add the foreign key constraint. Missing column '{column}' for constraint '{name}' in the referenced table '{table}'";
     IncompatibleReference { column: String, referenced: String, name: String } => 3780u16, "HY000", "Referencing column '{column}' and referenced column '{referenced}' in foreign key constraint '{name}' are incompatible.";
     NoReferencedKey { name: String, table: String } => 6125u16, "HY000", "Failed to add the foreign key constraint. Missing unique key for constraint '{name}' in the referenced table '{table}'";
+    FkCannotChangeEngine => 3776u16, "HY000", "Cannot change table's storage engine because the table participates in a foreign key constraint.";
+    ForeignKeyWithAtomicCreateSelect => 3978u16, "HY000", "Foreign key creation is not allowed with CREATE TABLE as SELECT and CREATE TABLE with START TRANSACTION statement.";
+
+    // Expressions in table definitions: defaults, generated columns, functional indexes and check constraints.
+    GeneratedColumnFunctionIsNotAllowed { column: String } => 3102u16, "HY000", "Expression of generated column '{column}' contains a disallowed function.";
+    DataTruncatedFunctionalIndex { index: String, row: usize } => 3751u16, "22018", "Data truncated for functional index '{index}' at row {row}";
+    DataOutOfRangeFunctionalIndex { index: String, row: usize } => 3752u16, "22018", "Value is out of range for functional index '{index}' at row {row}";
+    FunctionalIndexOnJsonOrGeometryFunction => 3753u16, "HY000", "Cannot create a functional index on a function that returns a JSON or GEOMETRY value.";
+    FunctionalIndexRefAutoIncrement { index: String } => 3754u16, "HY000", "Functional index '{index}' cannot refer to an auto-increment column.";
+    FunctionalIndexPrimaryKey => 3756u16, "HY000", "The primary key cannot be a functional index";
+    FunctionalIndexOnLob => 3757u16, "HY000", "Cannot create a functional index on an expression that returns a BLOB or TEXT. Please consider using CAST.";
+    FunctionalIndexFunctionIsNotAllowed { index: String } => 3758u16, "HY000", "Expression of functional index '{index}' contains a disallowed function.";
+    FulltextFunctionalIndex => 3759u16, "HY000", "Fulltext functional index is not supported.";
+    SpatialFunctionalIndex => 3760u16, "HY000", "Spatial functional index is not supported.";
+    FunctionalIndexOnField => 3762u16, "HY000", "Functional index on a column is not supported. Consider using a regular index instead.";
+    GeneratedColumnNamedFunctionIsNotAllowed { column: String, function: String } => 3763u16, "HY000", "Expression of generated column '{column}' contains a disallowed function: {function}.";
+    GeneratedColumnRowValue { column: String } => 3764u16, "HY000", "Expression of generated column '{column}' cannot refer to a row value.";
+    DependentByDefaultGeneratedValue { column: String, table: String } => 3766u16, "HY000", "Column '{column}' of table '{table}' has a default value expression dependency and cannot be dropped or renamed.";
+    DefaultValGeneratedNonPrior { column: String } => 3767u16, "HY000", "Default value expression of column '{column}' cannot refer to a column defined after it if that column is a generated column or has an expression as default value.";
+    DefaultValGeneratedRefAutoInc { column: String } => 3768u16, "HY000", "Default value expression of column '{column}' cannot refer to an auto-increment column.";
+    DefaultValGeneratedFunctionIsNotAllowed { column: String } => 3769u16, "HY000", "Default value expression of column '{column}' contains a disallowed function.";
+    DefaultValGeneratedNamedFunctionIsNotAllowed { column: String, function: String } => 3770u16, "HY000", "Default value expression of column '{column}' contains a disallowed function: {function}.";
+    DefaultValGeneratedRowValue { column: String } => 3771u16, "HY000", "Default value expression of column '{column}' cannot refer to a row value.";
+    DefaultValGeneratedVariables { column: String } => 3772u16, "HY000", "Default value expression of column '{column}' cannot refer user or system variables.";
+    DefaultAsVal => 3773u16, "HY000", "DEFAULT function cannot be used with default value expressions";
+    FunctionalIndexRowValueIsNotAllowed { index: String } => 3800u16, "HY000", "Expression of functional index '{index}' cannot refer to a row value.";
+    CheckConstraintNamedFunctionIsNotAllowed { name: String, function: String } => 3814u16, "HY000", "An expression of a check constraint '{name}' contains disallowed function{function}.";
+    CheckConstraintNotFound { name: String } => 3821u16, "HY000", "Check constraint '{name}' is not found in the table.";
+    CheckConstraintDupName { name: String } => 3822u16, "HY000", "Duplicate check constraint name '{name}'.";
+    InvalidJsonValueForFuncIndex { index: String } => 3903u16, "22018", "Invalid JSON value for CAST for functional index '{index}'.";
+    FunctionalIndexDataIsTooLong { index: String } => 3907u16, "22018", "Data too long for functional index '{index}'.";
+    WrongMviValue { index: String } => 3908u16, "22018", "Cannot store an array or an object in a scalar key part of the index '{index}'.";
+    DependentByCheckConstraint { name: String, column: String } => 3959u16, "HY000", "Check constraint '{name}' uses column '{column}', hence column cannot be dropped or renamed.";
+
+    // Partitioning.
+    PartitionWrongNoSubpart => 1064u16, "HY000", "Wrong number of subpartitions defined, mismatch with previous setting";
+    ListPartitionRequiresValues => 1479u16, "HY000", "Syntax error: LIST PARTITIONING requires definition of VALUES IN for each partition";
+    RangePartitionRequiresValues => 1479u16, "HY000", "Syntax error: RANGE PARTITIONING requires definition of VALUES LESS THAN for each partition";
+    PartitionWrongValues { method: String, values: String } => 1480u16, "HY000", "Only {method} PARTITIONING can use VALUES {values} in partition definition";
+    PartitionMaxvalue => 1481u16, "HY000", "MAXVALUE can only be used in last partition definition";
+    WrongExprInPartitionFunc => 1486u16, "HY000", "Constant, random or timezone-dependent expressions in (sub)partitioning function are not allowed";
+    PartitionFuncNotAllowed => 1491u16, "HY000", "The PARTITION function returns the wrong type";
+    PartitionsMustBeDefined { method: &'static str } => 1492u16, "HY000", "For {method} partitions each partition must be defined";
+    RangeNotIncreasing => 1493u16, "HY000", "VALUES LESS THAN value must be strictly increasing for each partition";
+    MultipleDefConstInListPart => 1495u16, "HY000", "Multiple definition of same constant in list partitioning";
+    MixHandler => 1497u16, "HY000", "The mix of handlers in the partitions is not allowed in this version of MySQL";
+    TooManyPartitions => 1499u16, "HY000", "Too many partitions (including subpartitions) were defined";
+    Subpartition => 1500u16, "HY000", "It is only possible to mix RANGE/LIST partitioning with HASH/KEY partitioning for subpartitioning";
+    BlobFieldInPartFunc => 1502u16, "HY000", "A BLOB field is not allowed in partition function";
+    UniqueKeyNeedAllFieldsInPf { kind: &'static str } => 1503u16, "HY000", "A {kind} must include all columns in the table's partitioning function (prefixed columns are not considered).";
+    NoParts { what: &'static str } => 1504u16, "HY000", "Number of {what} = 0 is not an allowed value";
+    PartitionMgmtOnNonpartitioned => 1505u16, "HY000", "Partition management on a not partitioned table is not possible";
+    ForeignKeyOnPartitioned => 1506u16, "HY000", "Foreign keys are not yet supported in conjunction with partitioning";
+    DropPartitionNonExistent { action: String } => 1507u16, "HY000", "Error in list of partitions to {action}";
+    DropLastPartition => 1508u16, "HY000", "Cannot remove all partitions, use DROP TABLE instead";
+    CoalesceOnlyOnHashPartition => 1509u16, "HY000", "COALESCE PARTITION can only be used on HASH/KEY partitions";
+    ReorgHashOnlyOnSameNo => 1510u16, "HY000", "REORGANIZE PARTITION can only be used to reorganize partitions not to change their numbers";
+    ReorgNoParam => 1511u16, "HY000", "REORGANIZE PARTITION without parameters can only be used on auto-partitioned tables using HASH PARTITIONs";
+    OnlyOnRangeListPartition => 1512u16, "HY000", "DROP PARTITION can only be used on RANGE/LIST partitions";
+    AddPartitionNoNewPartition => 1514u16, "HY000", "At least one partition must be added";
+    CoalescePartitionNoPartition => 1515u16, "HY000", "At least one partition must be coalesced";
+    ReorgPartitionNotExist => 1516u16, "HY000", "More partitions to reorganize than there are partitions";
+    SameNamePartition { partition: String } => 1517u16, "HY000", "Duplicate partition name {partition}";
+    ConsecutiveReorgPartitions => 1519u16, "HY000", "When reorganizing a set of partitions they must be in consecutive order";
+    ReorgOutsideRange => 1520u16, "HY000", "Reorganize of range partitions cannot change total ranges except for last partition where it can extend the range";
+    PartitionNoTemporary => 1562u16, "HY000", "Cannot create temporary table with partitions";
+    PartitionConstDomain => 1563u16, "HY000", "Partition constant is out of partition function domain";
+    PartitionFunctionIsNotAllowed => 1564u16, "HY000", "This partition function is not allowed";
+    NullInValuesLessThan => 1566u16, "HY000", "Not allowed to use NULL value in VALUES LESS THAN";
+    WrongPartitionName => 1567u16, "HY000", "Incorrect partition name";
+    SameNamePartitionField { column: String } => 1652u16, "HY000", "Duplicate partition field name '{column}'";
+    PartitionColumnList => 1653u16, "HY000", "Inconsistency in usage of column lists for partitioning";
+    WrongTypeColumnValue => 1654u16, "HY000", "Partition column values of incorrect type";
+    TooManyPartitionFuncFields => 1655u16, "HY000", "Too many fields in 'list of partition fields'";
+    FieldTypeNotAllowedAsPartitionField { column: String } => 1659u16, "HY000", "Field '{column}' is of a not allowed type for this type of partitioning";
+    ValuesIsNotIntType { partition: String } => 1697u16, "HY000", "VALUES value for partition '{partition}' must have type INT";
+    PartitionExchangePartTable { table: String } => 1732u16, "HY000", "Table to exchange with partition is partitioned: '{table}'";
+    PartitionExchangeTempTable { table: String } => 1733u16, "HY000", "Table to exchange with partition is temporary: '{table}'";
+    PartitionInsteadOfSubpartition => 1734u16, "HY000", "Subpartitioned table, use subpartition instead of partition";
+    TablesDifferentMetadata => 1736u16, "HY000", "Tables have different definitions";
+    RowDoesNotMatchPartition => 1737u16, "HY000", "Found a row that does not match the partition";
+    PartitionExchangeForeignKey { table: String } => 1740u16, "HY000", "Table to exchange with partition has foreign key references: '{table}'";
+    DependentByPartitionFunc { column: String } => 3855u16, "HY000", "Column '{column}' has a partitioning function dependency and cannot be dropped or renamed.";
 
     // Parsing and binding.
     /// `near` is the rest of the statement from the offending token, cut at 80 characters.
@@ -257,6 +405,10 @@ errors! {
     RecursionInSetOperation => 4114u16, "HY000", "Recursive table reference in EXCEPT or INTERSECT operand is not allowed.";
     RecursionTooDeep { steps: u64 } => 3636u16, "HY000", "Recursive query aborted after {steps} iterations. Try increasing @@cte_max_recursion_depth to a larger value.";
     NotGroupingColumn { number: usize } => 3602u16, "HY000", "Argument #{number} of GROUPING function is not in GROUP BY";
+    ReservedSyntax => 1382u16, "42000", "The 'NAME_CONST' syntax is reserved for purposes internal to the MySQL server";
+    ExplainNotSupported => 3012u16, "HY000", "EXPLAIN FOR CONNECTION command is supported only for SELECT/UPDATE/INSERT/DELETE/REPLACE";
+    UnresolvedTableLock { table: String } => 3568u16, "HY000", "Unresolved table name `{table}` in locking clause.";
+    ParseErrorInDigestFn { reason: String } => 3676u16, "HY000", "Could not parse argument to digest function: \"{reason}\".";
 
     // Views. `view` is `db.view`.
     ColumnNotUpdatable { column: String } => 1348u16, "HY000", "Column '{column}' is not updatable";
@@ -272,6 +424,9 @@ errors! {
     NoSuchDefiner { user: String, host: String } => 1449u16, "HY000", "The user specified as a definer ('{user}'@'{host}') does not exist";
     ViewRecursion { db: String, view: String } => 1462u16, "HY000", "`{db}`.`{view}` contains view recursion";
     NotInsertable { table: String, statement: &'static str } => 1471u16, "HY000", "The target table {table} of the {statement} is not insertable-into";
+    ViewNoExplain => 1345u16, "HY000", "EXPLAIN/SHOW can not be issued; lacking privileges for underlying table";
+    ViewSelectTmptable { table: String } => 1352u16, "HY000", "View's SELECT refers to a temporary table '{table}'";
+    ForbidSchemaChange { from: String, to: String } => 1450u16, "HY000", "Changing schema from '{from}' to '{to}' is not allowed.";
 
     TooManyTables => 1116u16, "HY000", "Too many tables; MySQL can only use 61 tables in a join";
     TooDeep => 1436u16, "HY000", "Thread stack overrun: the statement is nested too deeply";
@@ -308,6 +463,7 @@ errors! {
     /// `scope` is `read only`, `GLOBAL` or `SESSION`.
     IncorrectVariableScope { name: String, scope: &'static str } => 1238u16, "HY000", "Variable '{name}' is a {scope} variable";
     UnknownTimeZone { zone: String } => 1298u16, "HY000", "Unknown or incorrect time zone: '{zone}'";
+    UnknownLocale { locale: String } => 1649u16, "HY000", "Unknown locale: '{locale}'";
 
     // Transactions and execution.
     LockWaitTimeout => 1205u16, "HY000", "Lock wait timeout exceeded; try restarting transaction";
@@ -338,6 +494,64 @@ errors! {
     WriteConflict { detail: String } => 9007u16, "HY000", "Write conflict, {detail} [try again later]";
     /// Rows changed between being read and being locked: the statement runs again and keeps its locks.
     RowsChanged => 9007u16, "HY000", "Write conflict, rows changed before they were locked [try again later]";
+    TableNotLockedForWrite { table: String } => 1099u16, "HY000", "Table '{table}' was locked with a READ lock and can't be updated";
+    TableNotLocked { table: String } => 1100u16, "HY000", "Table '{table}' was not locked with LOCK TABLES";
+    RecordFileFull { table: String } => 1114u16, "HY000", "The table '{table}' is full";
+    TooManyRows => 1172u16, "42000", "Result consisted of more than one row";
+    LockOrActiveTransaction => 1192u16, "HY000", "Can't execute the given command because you have active locked tables or an active transaction";
+    CantUpdateWithReadlock => 1223u16, "HY000", "Can't execute the query because you have a conflicting read lock";
+    InvalidAsOfTimestamp { reason: String } => 8135u16, "HY000", "invalid as of timestamp: {reason}";
+
+    // Administration: DDL jobs, backup, recovery, consistency checks and plan bindings.
+    RestoredTableExists { db: String, table: String } => 1050u16, "42S01", "Table '{db}.{table}' already exists: drop it, or restore AS another name";
+    BindingStatementsDiffer => 1105u16, "HY000", "A binding's two statements must be the same but for their hints";
+    DroppedTableNotFound { table: String } => 1105u16, "HY000", "Can't find dropped/truncated table '{table}' in GC safe point";
+    InvalidBindingDigest { digest: String } => 1105u16, "HY000", "'{digest}' is no digest: see SHOW BINDINGS";
+    BackupFailed { reason: String } => 8124u16, "HY000", "Backup: {reason}";
+    CancelledDdlJob => 8214u16, "HY000", "Cancelled DDL job";
+    DataInconsistent { table: String, index: String, fault: String } => 8223u16, "HY000", "data inconsistency in table: {table}, index: {index}: {fault}";
+    DdlJobNotFound { id: i64 } => 8224u16, "HY000", "DDL Job:{id} not found";
+    CancelFinishedDdlJob { id: i64 } => 8225u16, "HY000", "This job:{id} is finished, so can't be cancelled";
+    CannotCancelDdlJob { id: i64 } => 8226u16, "HY000", "This job:{id} is almost finished, can't be cancelled now";
+    CannotPauseBlockingDdlJob { id: i64 } => 8260u16, "HY000", "Job [{id}] can't be paused: nobody writes to its table meanwhile";
+    CannotPauseDdlJob { id: i64, state: &'static str } => 8260u16, "HY000", "Job [{id}] can't be paused: it is {state}";
+    DdlJobFinished { id: i64, done: &'static str } => 8260u16, "HY000", "Job [{id}] can't be {done}: it is finished";
+    CannotResumeDdlJob { id: i64 } => 8261u16, "HY000", "Job [{id}] can't be resumed: it is not paused";
+
+    // Conditions reported only as warnings or notes.
+    OptimizerHintSyntax { near: String, line: usize } => 1064u16, "42000", "Optimizer hint syntax error near '{near}' at line {line}";
+    AccountLeftOut { account: String, reason: String } => 1105u16, "HY000", "The account {account} was left out: {reason}";
+    EarlierBackupRestored { time: String } => 1105u16, "HY000", "No log covers that moment: the backup of {time} is restored";
+    ForeignKeyNotRestored { key: String } => 1105u16, "HY000", "Foreign key {key} is not restored, as its parent is not";
+    ForeignKeysNotRecovered { count: String, table: String } => 1105u16, "HY000", "{count} foreign keys of table '{table}' are not brought back";
+    FullBackupTaken { time: String } => 1105u16, "HY000", "This is a full backup: the versions of {time} are gone (KEEP_VERSIONS)";
+    InterruptedBackupFinished { time: String } => 1105u16, "HY000", "This has finished the interrupted backup of {time}";
+    AutoConvert { column: String, from: String, to: String } => 1246u16, "HY000", "Converting column '{column}' from {from} to {to}";
+    UsingOtherHandler { engine: String, table: String } => 1266u16, "HY000", "Using storage engine {engine} for table '{table}'";
+    DeprecatedMaxLengthForSortData => 1287u16, "HY000", "'@@max_length_for_sort_data' is deprecated and will be removed in a future release.";
+    DeprecatedSqlCalcFoundRows => 1287u16, "HY000", "SQL_CALC_FOUND_ROWS is deprecated and will be removed in a future release. Consider using two separate queries instead.";
+    DeprecatedSuperPrivilege => 1287u16, "HY000", "The SUPER privilege identifier is deprecated";
+    DeprecatedUserSetExpr => 1287u16, "HY000", "Setting user variables within expressions is deprecated and will be removed in a future release. Consider alternatives: 'SET variable=expression, ...', or 'SELECT expression(s) INTO variables(s)'.";
+    DeprecatedVariable { name: String } => 1287u16, "HY000", "'{name}' is deprecated and will be removed in a future release.";
+    CannotConvertToUtf8mb3 { text: String } => 1300u16, "HY000", "Cannot convert string '{text}' from utf8mb4 to utf8mb3";
+    SpFetchNoData => 1329u16, "02000", "No data - zero rows fetched, selected, or processed";
+    ViewMerge => 1354u16, "HY000", "View merge algorithm can't be used here for now (assumed undefined algorithm)";
+    AmbiguousFieldTerm => 1475u16, "HY000", "First character of the FIELDS TERMINATED string is ambiguous; please use non-optional and non-empty FIELDS ENCLOSED BY";
+    DeprecatedSysvarUpdate { name: String } => 1681u16, "HY000", "Updating '{name}' is deprecated. It will be made read-only in a future release.";
+    NotCompleteRollbackWithCreatedTempTable => 1751u16, "HY000", "The creation of some temporary tables could not be rolled back.";
+    NotCompleteRollbackWithDroppedTempTable => 1752u16, "HY000", "The dropping of some temporary tables could not be rolled back.";
+    LegacySyntaxConverted { verb: &'static str } => 3005u16, "HY000", "{verb} DELAYED is no longer supported. The statement was converted to {verb}.";
+    DeprecatedSqlMode => 3090u16, "HY000", "Changing sql mode 'PAD_CHAR_TO_FULL_LENGTH' is deprecated. It will be removed in a future release.";
+    UnsupportedMaxExecutionTime => 3125u16, "HY000", "MAX_EXECUTION_TIME hint is supported by top-level standalone SELECT statements only";
+    ConflictingHint { hint: String } => 3126u16, "HY000", "Hint {hint} is ignored as conflicting/duplicated";
+    UnknownQbName { block: String, hint: String } => 3127u16, "HY000", "Query block name `{block}` is not found for {hint} hint";
+    UnresolvedHintName { name: String, hint: String } => 3128u16, "HY000", "Unresolved name {name} for {hint} hint";
+    UnresolvedHintTable { table: String, place: String, hint: String } => 3128u16, "HY000", "Unresolved name `{table}`{place} for {hint} hint";
+    UnresolvedSetVarName { name: String } => 3128u16, "HY000", "Unresolved name '{name}' for SET_VAR hint";
+    SqlModeMerged => 3135u16, "HY000", "'NO_ZERO_DATE', 'NO_ZERO_IN_DATE' and 'ERROR_FOR_DIVISION_BY_ZERO' sql modes should be used with strict mode. They will be merged with strict mode in a future release.";
+    NotHintUpdatableVariable { name: String } => 3637u16, "HY000", "Variable '{name}' cannot be set using SET_VAR hint.";
+    ResourceGroupNotExists { name: String } => 3651u16, "HY000", "Resource Group '{name}' does not exist.";
+    UserReferencedAsDefiner { user: String } => 4005u16, "HY000", "User {user} is referenced as a definer account in a view.";
 
     /// An error whose number, state and text were decided below (expression evaluation).
     Mysql { code: u16, state: &'static str, message: String } => code, state, "{message}";

@@ -45,9 +45,7 @@ pub async fn write(
     let place = allowed(path, ctx)?;
     let file = OpenOptions::new().write(true).create_new(true).open(&place).await;
     let file = file.map_err(|error| match error.kind() {
-        std::io::ErrorKind::AlreadyExists => {
-            Error::Mysql { code: 1086, state: "HY000", message: format!("File '{path}' already exists") }
-        }
+        std::io::ErrorKind::AlreadyExists => Error::FileExists { path: path.to_owned() },
         _ => cannot_write(path, &error),
     })?;
     let written = write_rows(BufWriter::new(file), path, format.as_ref(), &types, rows, ctx).await;
@@ -58,8 +56,7 @@ pub async fn write(
 }
 
 fn cannot_write(path: &str, error: &std::io::Error) -> Error {
-    let message = format!("Can't create/write to file '{path}' ({})", reason(error));
-    Error::Mysql { code: 1, state: "HY000", message }
+    Error::CantCreateWriteFile { path: path.to_owned(), reason: reason(error) }
 }
 
 /// What the operating system says of a file, as MySQL puts it.
@@ -98,8 +95,7 @@ async fn write_rows(
             match format {
                 Some(format) => format.put_row(cells, types, &mut out),
                 None if count > 1 => {
-                    let message = "Result consisted of more than one row".to_owned();
-                    return Err(Error::Mysql { code: 1172, state: "42000", message });
+                    return Err(Error::TooManyRows);
                 }
                 None => cells.for_each(|cell| out.extend(cell.unwrap_or_else(|| vec![0]))),
             }
@@ -142,9 +138,8 @@ impl<'a> Format<'a> {
         let bare_numbers = (format.optionally_enclosed || format.enclosed.is_empty()) && numbers;
         let leaves_field_end = reads_as_escape || bare_numbers && among(field_end, NUMBERS);
         if leaves_field_end {
-            let message = "First character of the FIELDS TERMINATED string is ambiguous; please use non-optional and \
-                           non-empty FIELDS ENCLOSED BY";
-            ctx.eval.warnings.push(rutile_expr::context::Level::Warning, 1475, message.to_owned());
+            let warning = Error::AmbiguousFieldTerm;
+            ctx.eval.warnings.push(rutile_expr::context::Level::Warning, warning.code(), warning.to_string());
         }
         let escape = format.escaped.first().copied();
         Ok(Format {

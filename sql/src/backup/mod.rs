@@ -37,7 +37,7 @@ pub struct Done {
 
 /// With TiDB's number.
 fn failed(why: impl std::fmt::Display) -> Error {
-    Error::Mysql { code: 8124, state: "HY000", message: format!("Backup: {why}") }
+    Error::BackupFailed { reason: why.to_string() }
 }
 
 /// Of a timestamp, for messages.

@@ -26,7 +26,7 @@ use rutile_catalog::table::auto_id;
 use rutile_catalog::table::auto_id::Sequence;
 use rutile_catalog::table::row;
 use rutile_catalog::{Catalog, meta};
-use rutile_error::Result;
+use rutile_error::{Error, Result};
 use rutile_parser::ast::{Backup, BackupOf, ObjectName};
 use rutile_planner::context::StatementContext;
 
@@ -102,11 +102,8 @@ pub async fn restore(
         catalog.change(|schema, ids| target.changes(schema, ids)).await?;
         ctx.statistics.note(&rows);
         for key in &target.lost_keys {
-            ctx.eval.warnings.push(
-                Level::Warning,
-                1105,
-                format!("Foreign key {key} is not restored, as its parent is not"),
-            );
+            let warning = Error::ForeignKeyNotRestored { key: key.to_string() };
+            ctx.eval.warnings.push(Level::Warning, warning.code(), warning.to_string());
         }
         hold.release().await?;
         Ok(Done {
@@ -154,11 +151,8 @@ fn moment(
         storage.failed(format!("reaches from {} to {}, not to {}", utc(first), utc(last), utc(as_of)))
     })?;
     if found < as_of {
-        ctx.eval.warnings.push(
-            Level::Warning,
-            1105,
-            format!("No log covers that moment: the backup of {} is restored", utc(found)),
-        );
+        let warning = Error::EarlierBackupRestored { time: utc(found) };
+        ctx.eval.warnings.push(Level::Warning, warning.code(), warning.to_string());
     }
     Ok(found)
 }

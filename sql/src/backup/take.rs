@@ -14,7 +14,7 @@ use super::segment::{Block, Manifest, Segment, SpanId, Sum};
 use super::storage::Storage;
 use super::work::Work;
 use super::{Done, Hold, RESUMABLE_S, check_stores, log, utc};
-use rutile_error::Result;
+use rutile_error::{Error, Result};
 use rutile_parser::ast::{Backup, BackupKind};
 use rutile_planner::context::StatementContext;
 
@@ -93,19 +93,16 @@ async fn choose(
         pending.filter(|(segment, before)| !segments.contains(segment) && before.is_none() == wants_full)
         && hold.keep(segment.since(), RESUMABLE_S).await?
     {
-        let note = format!("This has finished the interrupted backup of {}", utc(Timestamp(segment.to)));
-        ctx.eval.warnings.push(Level::Warning, 1105, note);
+        let warning = Error::InterruptedBackupFinished { time: utc(Timestamp(segment.to)) };
+        ctx.eval.warnings.push(Level::Warning, warning.code(), warning.to_string());
         return Ok((segment, before));
     }
     let mut before = segments.first().copied().filter(|_| !wants_full);
     if let Some(last) = before
         && !hold.keep(Timestamp(last.to), RESUMABLE_S).await?
     {
-        let note = format!(
-            "This is a full backup: the versions of {} are gone (KEEP_VERSIONS)",
-            utc(Timestamp(last.to))
-        );
-        ctx.eval.warnings.push(Level::Warning, 1105, note);
+        let warning = Error::FullBackupTaken { time: utc(Timestamp(last.to)) };
+        ctx.eval.warnings.push(Level::Warning, warning.code(), warning.to_string());
         before = None;
     }
     let segment = Segment {

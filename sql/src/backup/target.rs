@@ -84,11 +84,10 @@ impl Target {
         if let Some(taken) =
             self.tables.iter().find(|table| schema.permanent(&table.database, &table.new.name).is_some())
         {
-            let message = format!(
-                "Table '{}.{}' already exists: drop it, or restore AS another name",
-                taken.database, taken.new.name
-            );
-            return Err(Error::Mysql { code: 1050, state: "42S01", message });
+            return Err(Error::RestoredTableExists {
+                db: taken.database.to_string(),
+                table: taken.new.name.clone(),
+            });
         }
         Ok(())
     }

@@ -99,9 +99,7 @@ fn check_foreign_keys(create: &CreateTable) -> Result<()> {
     if !create.columns.iter().any(refers) && !create.constraints.iter().any(is_key) {
         return Ok(());
     }
-    let message = "Foreign key creation is not allowed with CREATE TABLE as SELECT and CREATE TABLE with START TRANSACTION \
-                   statement.";
-    Err(Error::Mysql { code: 3978, state: "HY000", message: message.into() })
+    Err(Error::ForeignKeyWithAtomicCreateSelect)
 }
 
 /// Shows the table to everybody, or takes it away if it could not be filled.

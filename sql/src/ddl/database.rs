@@ -79,8 +79,7 @@ pub async fn alter(alter: &AlterDatabase, ctx: &StatementContext, catalog: &Cata
 
 pub async fn drop(drop: &DropDatabase, ctx: &StatementContext, catalog: &Catalog) -> Result<()> {
     if drop.name.eq_ignore_ascii_case("mysql") {
-        let message = "Access to system schema 'mysql' is rejected.".to_owned();
-        return Err(Error::Mysql { code: 3552, state: "HY000", message });
+        return Err(Error::NoSystemSchemaAccess);
     }
     let mut tables = None;
     let all = |schema: &InfoSchema| {

@@ -32,11 +32,9 @@ pub async fn recover(recover: &RecoverTable, ctx: &StatementContext, catalog: &C
             return Err(Error::TableExists { table: name.clone() });
         }
         let known = dropped.into_iter().filter_map(|dropped| dropped.definition).filter(is_meant);
-        let last = known.max_by_key(|known| known.version).ok_or_else(|| Error::Mysql {
-            code: 1105,
-            state: "HY000",
-            message: format!("Can't find dropped/truncated table '{}' in GC safe point", recover.table.name),
-        })?;
+        let last = known
+            .max_by_key(|known| known.version)
+            .ok_or_else(|| Error::DroppedTableNotFound { table: recover.table.name.clone() })?;
         let mut table = TableInfo { name: name.clone(), ..TableInfo::clone(&last.table) };
         // Its parents may have lost rows since.
         let keys = std::mem::take(&mut table.foreign_keys).len();
@@ -48,8 +46,8 @@ pub async fn recover(recover: &RecoverTable, ctx: &StatementContext, catalog: &C
     })
     .await?;
     if keys > 0 {
-        let message = format!("{keys} foreign keys of table '{name}' are not brought back");
-        ctx.eval.warnings.push(Level::Warning, 1105, message);
+        let warning = Error::ForeignKeysNotRecovered { count: keys.to_string(), table: name.clone() };
+        ctx.eval.warnings.push(Level::Warning, warning.code(), warning.to_string());
     }
     Ok(())
 }

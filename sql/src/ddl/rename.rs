@@ -66,11 +66,7 @@ pub fn rename(
     let mut changes = foreign_key::follow(Some(table), &mut renamed, to.0, place)?;
     if source.info.id != target.info.id {
         if table.kind == TableKind::View {
-            return Err(Error::Mysql {
-                code: 1450,
-                state: "HY000",
-                message: format!("Changing schema from '{}' to '{}' is not allowed.", from.0, to.0),
-            });
+            return Err(Error::ForbidSchemaChange { from: from.0.to_owned(), to: to.0.to_owned() });
         }
         changes.push(Change::ForgetTable(source.info.id, table.id));
     }

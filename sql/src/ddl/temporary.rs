@@ -64,7 +64,7 @@ pub fn create(
 }
 
 fn cannot_refer() -> Error {
-    Error::Mysql { code: 1215, state: "HY000", message: "Cannot add foreign key constraint".into() }
+    Error::CannotAddForeignKey
 }
 
 /// ALTER TABLE, CREATE INDEX and DROP INDEX.

@@ -105,19 +105,12 @@ fn build(create: &CreateView, own: Option<TableId>, ctx: &StatementContext) -> R
     let found = binder::resolve_view(&query, own, BindContext { statement: ctx, param_types: &[] })?;
     let tables = found.meanings.all_tables();
     if let Some((_, table)) = tables.iter().find(|(db, table)| ctx.schema.temporary(db, table).is_some()) {
-        let message = format!("View's SELECT refers to a temporary table '{table}'");
-        return Err(Error::Mysql { code: 1352, state: "HY000", message });
+        return Err(Error::ViewSelectTmptable { table: table.to_string() });
     }
     let titles = titles(&query, &found, create.columns.is_empty())?;
     let names = if create.columns.is_empty() { &titles } else { &create.columns };
     if names.len() != found.columns.len() {
-        return Err(Error::Mysql {
-            code: 1353,
-            state: "HY000",
-            message: "In definition of view, derived table or common table expression, SELECT list and column names list \
-                      have different column counts"
-                .to_owned(),
-        });
+        return Err(Error::DifferentColumnCounts);
     }
     for (place, name) in names.iter().enumerate() {
         if names[..place].iter().any(|other| other.to_lowercase() == name.to_lowercase()) {
@@ -141,8 +134,8 @@ fn build(create: &CreateView, own: Option<TableId>, ctx: &StatementContext) -> R
     let mut algorithm = create.options.algorithm.unwrap_or(ViewAlgorithm::Undefined);
     if algorithm == ViewAlgorithm::Merge && !binder::is_mergeable(&query) {
         algorithm = ViewAlgorithm::Undefined;
-        let message = "View merge algorithm can't be used here for now (assumed undefined algorithm)";
-        ctx.eval.warnings.push(Level::Warning, 1354, message.to_owned());
+        let warning = Error::ViewMerge;
+        ctx.eval.warnings.push(Level::Warning, warning.code(), warning.to_string());
     }
     let updatable = is_updatable(&query, &found, &ctx.schema, algorithm);
     if create.check.is_some() && !updatable {

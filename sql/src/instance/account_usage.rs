@@ -54,8 +54,7 @@ impl Drop for CountedConnection {
 /// Counts one more, unless that is more than the limit.
 fn count(counter: &mut u64, max: u64, user: &str, resource: &str) -> Result<()> {
     if max > 0 && *counter >= max {
-        let message = format!("User '{user}' has exceeded the '{resource}' resource (current value: {max})");
-        return Err(Error::Mysql { code: 1226, state: "42000", message });
+        return Err(Error::UserLimitReached { user: user.to_owned(), resource: resource.to_owned(), max });
     }
     *counter += 1;
     Ok(())
@@ -112,15 +111,13 @@ impl AccountUse {
             return Ok(());
         }
         let days = |days: i64| if terms.lock_days < 0 { "unlimited".to_owned() } else { days.to_string() };
-        let message = format!(
-            "Access denied for user '{}'@'{host}'. Account is blocked for {} day(s) ({} day(s) remaining) due to {} consecutive \
-             failed logins.",
-            account.name.user,
-            days(terms.lock_days),
-            days(left_days),
-            failures.count
-        );
-        Err(Error::Mysql { code: 3955, state: "HY000", message })
+        Err(Error::AccountBlockedByPasswordLock {
+            user: account.name.user.clone(),
+            host: host.to_owned(),
+            days: days(terms.lock_days),
+            remaining: days(left_days),
+            failures: failures.count,
+        })
     }
 
     /// Somebody has proven the password, or failed to.

@@ -304,10 +304,7 @@ impl Conn {
                 let value = value.get_or_insert_default();
                 if value.len() + piece.len() > limit {
                     value.clear();
-                    let message = "Parameter of prepared statement which is set through mysql_send_long_data() is longer \
-                                   than 'max_allowed_packet' bytes";
-                    state.long_data_error =
-                        Some(Error::Mysql { code: 1105, state: "HY000", message: message.to_owned() });
+                    state.long_data_error = Some(Error::LongDataTooLarge);
                     return;
                 }
                 value.extend_from_slice(piece);

@@ -236,10 +236,9 @@ fn admit(
     host: &str,
     is_tls: bool,
 ) -> Result<Admitted, LoginError> {
-    let refused = |code, message| Err(Error::Mysql { code, state: "HY000", message }.into());
     if account.locked {
         let user = &response.user;
-        return refused(3118, format!("Access denied for user '{user}'@'{host}'. Account is locked."));
+        return Err(Error::AccountHasBeenLocked { user: user.clone(), host: host.to_owned() }.into());
     }
     if account.terms.tls == Tls::Ssl && !is_tls {
         let using_password = if account.auth.is_empty() { "NO" } else { "YES" };
@@ -250,8 +249,7 @@ fn admit(
     let lifetime_days = globals.get("default_password_lifetime").map_or(0, |days| days.as_u64());
     let must_change = account.terms.is_expired(lifetime_days, now_micros() / 1000);
     if must_change && !response.capabilities.contains(CapabilityFlags::CLIENT_CAN_HANDLE_EXPIRED_PASSWORDS) {
-        let message = "Your password has expired. To log in you must change it using a client that supports expired passwords.";
-        return refused(1862, message.to_owned());
+        return Err(Error::MustChangePasswordLogin.into());
     }
     let counted = shared.instance.account_use.connect(account, Instant::now())?;
     Ok(Admitted { account: account.name.clone(), must_change, counted })

@@ -29,9 +29,7 @@ impl Session {
         cancel: CancellationToken,
     ) -> Result<QueryResult> {
         if self.must_change && !matches!(&*statement, Statement::SetPassword(_) | Statement::AlterUser(_)) {
-            let message =
-                "You must reset your password using ALTER USER statement before executing this statement.";
-            return Err(Error::Mysql { code: 1820, state: "HY000", message: message.to_owned() });
+            return Err(Error::MustChangePassword);
         }
         if !request.set_vars.is_empty() {
             self.take_hinted(&request.set_vars);
@@ -333,10 +331,12 @@ impl Session {
     fn warn_of_temporary_tables(&self) {
         let Some(open) = &self.open else { return };
         let (created, dropped) = open.changed_temporary;
-        for (changed, code, what) in [(created, 1751, "creation"), (dropped, 1752, "dropping")] {
+        for (changed, warning) in [
+            (created, Error::NotCompleteRollbackWithCreatedTempTable),
+            (dropped, Error::NotCompleteRollbackWithDroppedTempTable),
+        ] {
             if changed {
-                let message = format!("The {what} of some temporary tables could not be rolled back.");
-                self.warnings.push(Level::Warning, code, message);
+                self.warnings.push(Level::Warning, warning.code(), warning.to_string());
             }
         }
     }

@@ -479,8 +479,8 @@ impl Session {
         let (batches, _held) = rows.collect(&ctx.memory).await?;
         let count: usize = batches.iter().map(RecordBatch::num_rows).sum();
         let Some(first) = batches.iter().find(|batch| batch.num_rows() > 0) else {
-            let message = "No data - zero rows fetched, selected, or processed";
-            ctx.eval.warnings.push(rutile_expr::context::Level::Warning, 1329, message.to_owned());
+            let warning = Error::SpFetchNoData;
+            ctx.eval.warnings.push(rutile_expr::context::Level::Warning, warning.code(), warning.to_string());
             return Ok(());
         };
         for ((name, column), array) in names.iter().zip(&schema.columns).zip(first.columns()) {
@@ -488,8 +488,7 @@ impl Session {
             self.user_vars.set(name, datum, FieldType { not_null: false, ..column.ty.clone() });
         }
         if count > 1 {
-            let message = "Result consisted of more than one row".to_owned();
-            return Err(Error::Mysql { code: 1172, state: "42000", message });
+            return Err(Error::TooManyRows);
         }
         ctx.effects.add_affected(count as u64);
         Ok(())
@@ -568,7 +567,7 @@ fn bind_rules<'t>(tables: impl Iterator<Item = &'t Arc<TableInfo>>, ctx: &Statem
 /// A temporary table's rows exceed what the server may take.
 fn table_full(table: TableId, ctx: &StatementContext) -> Error {
     let name = ctx.schema.table_by_id(table).map_or("", |(_, table)| &table.name);
-    Error::Mysql { code: 1114, state: "HY000", message: format!("The table '{name}' is full") }
+    Error::RecordFileFull { table: name.to_owned() }
 }
 
 /// How long to wait before the next try.

@@ -237,25 +237,18 @@ impl Session {
         self.instance.set_global(name, before);
         // It was right before, and if not, the log has said so.
         let _ = self.instance.configure_slow_log();
-        let message = format!(
-            "Can't write to the slow-query log '{path}' ({error}). Name a file that this server may write: SET GLOBAL slow_query_log_file = '...'"
-        );
+        let refusal = Error::CantWriteSlowLog { path: path.clone(), reason: error.to_string() };
         if name != "slow_query_log_file" {
-            return Err(Error::Mysql { code: 1004, state: "HY000", message });
+            return Err(refusal);
         }
-        self.warnings.push(Level::Warning, 1004, message);
+        self.warnings.push(Level::Warning, refusal.code(), refusal.to_string());
         Err(Error::WrongValueForVariable { name: name.to_owned(), value: path })
     }
 
     /// `FLUSH SLOW LOGS`
     pub(super) async fn reopen_slow_log(&self) -> Result<()> {
         let reopened = self.instance.slow_log.reopen().await;
-        reopened.map_err(|error| {
-            let message = format!(
-                "Can't reopen the slow-query log ({error}); statements go on without it. See SHOW VARIABLES LIKE 'slow_query_log_file'"
-            );
-            Error::Mysql { code: 1004, state: "HY000", message }
-        })
+        reopened.map_err(|error| Error::CantReopenSlowLog { reason: error.to_string() })
     }
 }
 

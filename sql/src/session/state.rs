@@ -219,11 +219,8 @@ impl Environment for SessionState {
         if known.user() != access.account.user {
             access.check_server("PROCESS")?;
         }
-        let message =
-            "EXPLAIN FOR CONNECTION command is supported only for SELECT/UPDATE/INSERT/DELETE/REPLACE";
         let plan = known.plan().filter(|_| connection != self.connection.id);
-        let plan =
-            plan.ok_or_else(|| Error::Mysql { code: 3012, state: "HY000", message: message.to_owned() })?;
+        let plan = plan.ok_or(Error::ExplainNotSupported)?;
         Ok((known.statement().unwrap_or_default(), plan))
     }
 

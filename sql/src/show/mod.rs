@@ -74,11 +74,7 @@ async fn rows(what: &ShowWhat, pattern: Option<String>, ctx: &StatementContext) 
         W::StatsMeta => Ok(statistics::meta(ctx)),
         W::StatsHistograms => Ok(statistics::histograms(ctx)),
         W::StatsHealthy => Ok(statistics::healthy(ctx)),
-        W::BinaryLogs => Err(Error::Mysql {
-            code: 1381,
-            state: "HY000",
-            message: "You are not using binary logging".into(),
-        }),
+        W::BinaryLogs => Err(Error::NoBinaryLogging),
         W::Triggers { .. }
         | W::Events { .. }
         | W::ProcedureStatus
@@ -119,10 +115,8 @@ fn nothing(what: &ShowWhat) -> ResultSet {
 
 fn missing_routine(kind: &'static str, name: &ObjectName) -> Error {
     match kind {
-        "TRIGGER" => Error::Mysql { code: 1360, state: "HY000", message: "Trigger does not exist".into() },
-        "EVENT" => {
-            Error::Mysql { code: 1539, state: "HY000", message: format!("Unknown event '{}'", name.name) }
-        }
+        "TRIGGER" => Error::TrgDoesNotExist,
+        "EVENT" => Error::EventDoesNotExist { name: name.name.clone() },
         _ => Error::DoesNotExist { kind, name: name.name.clone() },
     }
 }

@@ -78,11 +78,9 @@ pub fn grants(user: Option<&Account>, using: &[Account], ctx: &StatementContext)
         return Err(access.denied(Privileges::SELECT, "user"));
     }
     let accounts = ctx.schema.accounts();
-    let account = accounts.get(&name).ok_or_else(|| Error::Mysql {
-        code: 1141,
-        state: "42000",
-        message: format!("There is no such grant defined for user '{}' on host '{}'", name.user, name.host),
-    })?;
+    let account = accounts
+        .get(&name)
+        .ok_or_else(|| Error::NonexistingGrant { user: name.user.clone(), host: name.host.clone() })?;
     let mandatory = ctx.environment.mandatory_roles();
     let using: Vec<AccountName> = match is_own && using.is_empty() {
         true => access.roles.iter().cloned().collect(),
@@ -90,8 +88,7 @@ pub fn grants(user: Option<&Account>, using: &[Account], ctx: &StatementContext)
     };
     let is_missing = |role: &&AccountName| !account.roles.contains_key(role) && !mandatory.contains(role);
     if let Some(role) = using.iter().find(is_missing).filter(|_| !is_own) {
-        let message = format!("{} is not granted to {}", role.quoted(), name.quoted());
-        return Err(Error::Mysql { code: 3530, state: "HY000", message });
+        return Err(Error::RoleNotGranted { role: role.quoted(), user: name.quoted() });
     }
     let columns = vec![(format!("Grants for {}@{}", name.user, name.host), text(1024))];
     let lines = account.grant_lines(accounts, &using, if is_own { &mandatory } else { &[] });

@@ -191,8 +191,7 @@ pub fn coerce(variable: &'static Variable, current: &Value, datum: &Datum, cut: 
                 Datum::Int(number) => usize::try_from(*number).ok().and_then(Locale::of_number),
                 other => Locale::find(&show_datum(other)),
             };
-            let message = || format!("Unknown locale: '{}'", show_datum(datum));
-            let unknown = || Error::Mysql { code: 1649, state: "HY000", message: message() };
+            let unknown = || Error::UnknownLocale { locale: show_datum(datum) };
             found.map(|locale| Value::text(locale.name)).ok_or_else(unknown)
         }
         Kind::TimeZone => {

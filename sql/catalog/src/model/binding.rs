@@ -41,8 +41,7 @@ impl Binding {
         let plain = |sql: &str| digest(&without_hints(sql.as_bytes(), options), options);
         let (hash, text) = plain(hinted)?;
         if original.map(plain).transpose()?.is_some_and(|(other, _)| other != hash) {
-            let message = "A binding's two statements must be the same but for their hints".to_owned();
-            return Err(Error::Mysql { code: 1105, state: "HY000", message });
+            return Err(Error::BindingStatementsDiffer);
         }
         Ok(Binding {
             database: database.to_owned(),

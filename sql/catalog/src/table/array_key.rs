@@ -18,10 +18,6 @@ fn index_name(column: &ColumnInfo) -> &str {
     name.rsplitn(3, '!').last().unwrap_or(name)
 }
 
-fn refused(code: u16, message: String) -> Error {
-    Error::Mysql { code, state: "22018", message }
-}
-
 /// A document as a column of arrays keeps it. `row`: the number of the statement's row.
 pub fn converted(
     eval: &EvalContext,
@@ -55,22 +51,13 @@ impl Bad {
     fn error(self, column: &ColumnInfo, row: usize) -> Error {
         let index = index_name(column);
         match self {
-            Bad::NoScalar => refused(
-                3908,
-                format!("Cannot store an array or an object in a scalar key part of the index '{index}'."),
-            ),
-            Bad::NoValue => {
-                refused(3903, format!("Invalid JSON value for CAST for functional index '{index}'."))
-            }
-            Bad::Beyond(Family::String) => {
-                refused(3907, format!("Data too long for functional index '{index}'."))
-            }
+            Bad::NoScalar => Error::WrongMviValue { index: index.to_owned() },
+            Bad::NoValue => Error::InvalidJsonValueForFuncIndex { index: index.to_owned() },
+            Bad::Beyond(Family::String) => Error::FunctionalIndexDataIsTooLong { index: index.to_owned() },
             Bad::Beyond(Family::Time | Family::Duration) => {
-                refused(3751, format!("Data truncated for functional index '{index}' at row {row}"))
+                Error::DataTruncatedFunctionalIndex { index: index.to_owned(), row }
             }
-            Bad::Beyond(_) => {
-                refused(3752, format!("Value is out of range for functional index '{index}' at row {row}"))
-            }
+            Bad::Beyond(_) => Error::DataOutOfRangeFunctionalIndex { index: index.to_owned(), row },
         }
     }
 }

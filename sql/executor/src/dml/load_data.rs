@@ -116,10 +116,7 @@ fn wanted(load: &LoadData, targets: &[Target], columns: &[ColumnInfo]) -> Result
     }
     let width = |target: &Target| match target.column() {
         Some(offset) => Ok(columns[offset].ty.display_bytes() as usize),
-        None => {
-            let message = "Can't load value from file with fixed size rows to variable".to_owned();
-            Err(Error::Mysql { code: 1409, state: "HY000", message })
-        }
+        None => Err(Error::LoadFromFixedSizeRowsToVar),
     };
     Ok(Wanted::Widths(targets.iter().map(width).collect::<Result<_>>()?))
 }
@@ -333,9 +330,7 @@ impl Source {
         let file = file.map_err(missing)?;
         if file.metadata().await.is_ok_and(|found| found.is_dir()) {
             let path = &load.path;
-            let message =
-                format!("The file '{path}' must be in the database directory or be readable by all");
-            return Err(Error::Mysql { code: 1085, state: "HY000", message });
+            return Err(Error::TextfileNotReadable { path: path.to_string() });
         }
         Ok(Source::Server(file))
     }

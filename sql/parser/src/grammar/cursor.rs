@@ -381,7 +381,8 @@ impl<'a> Parser<'a> {
             return Ok(text);
         }
         let shown = printable(text.as_bytes());
-        self.warn(1300, format!("Cannot convert string '{shown}' from utf8mb4 to utf8mb3"));
+        let warning = Error::CannotConvertToUtf8mb3 { text: shown.to_string() };
+        self.warn(warning.code(), warning.to_string());
         Ok(text.chars().map(|c| if is_kept(c) { c } else { '?' }).collect())
     }
 

@@ -19,9 +19,8 @@ impl Parser<'_> {
             Some("HIGH_PRIORITY") => Priority::High,
             Some(_) => {
                 let verb = if replace { "REPLACE" } else { "INSERT" };
-                let message =
-                    format!("{verb} DELAYED is no longer supported. The statement was converted to {verb}.");
-                self.warn(3005, message);
+                let warning = Error::LegacySyntaxConverted { verb };
+                self.warn(warning.code(), warning.to_string());
                 Priority::Delayed
             }
             None => Priority::Normal,
@@ -306,8 +305,7 @@ impl Parser<'_> {
                 }
             }
             if format.enclosed.len() > 1 || format.escaped.len() > 1 {
-                let message = "Field separator argument is not what is expected; check the manual".to_owned();
-                return Err(Error::Mysql { code: 1083, state: "42000", message });
+                return Err(Error::WrongFieldTerminators);
             }
         }
         if self.eat_kw("LINES") {

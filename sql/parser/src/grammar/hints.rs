@@ -5,6 +5,7 @@ use rutile_expr::context::{Level, Warning};
 use super::cursor::Parser;
 use crate::ast::{Hint, HintTable, Ident, Literal, SetVar};
 use crate::lexer::{Lexer, Tok, Token, unescape};
+use rutile_error::Error;
 
 /// What stands in the parentheses of a hint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -113,7 +114,8 @@ impl Parser<'_> {
                     let near = if at >= end { "*/".into() } else { String::from_utf8_lossy(&self.src[at..]) };
                     let near: String = near.chars().take(NEAR_LENGTH_MAX).collect();
                     let line = 1 + memchr::memchr_iter(b'\n', &self.src[..at]).count();
-                    self.warn(1064, format!("Optimizer hint syntax error near '{near}' at line {line}"));
+                    let warning = Error::OptimizerHintSyntax { near, line };
+                    self.warn(warning.code(), warning.to_string());
                     return hints;
                 }
             }
@@ -124,7 +126,8 @@ impl Parser<'_> {
     }
 
     fn ignored(&mut self, hint: &str) {
-        self.warn(3126, format!("Hint {hint} is ignored as conflicting/duplicated"));
+        let warning = Error::ConflictingHint { hint: hint.to_owned() };
+        self.warn(warning.code(), warning.to_string());
     }
 
     /// Of hints that contradict or repeat each other the first counts.
@@ -164,9 +167,8 @@ impl Parser<'_> {
                 return self.ignored(&format!("{}( {})", hint.name, tables.join(",")));
             }
             Some(Form::Number) if hint.select != 1 || !self.is_kw("SELECT") || self.depth > 0 => {
-                let text =
-                    "MAX_EXECUTION_TIME hint is supported by top-level standalone SELECT statements only";
-                return self.warn(3125, text);
+                let warning = Error::UnsupportedMaxExecutionTime;
+                return self.warn(warning.code(), warning.to_string());
             }
             Some(Form::Number | Form::Name) if hints.iter().any(|other| other.name == hint.name) => {
                 let name = hint.tables.first().map(|table| format!("`{}`", table.name));
@@ -179,7 +181,8 @@ impl Parser<'_> {
             Some(Form::Name) if hint.name == "RESOURCE_GROUP" => {
                 let name = hint.tables.first().map_or("", |group| &group.name);
                 if !["USR_default", "SYS_default"].contains(&name) {
-                    self.warn(3651, format!("Resource Group '{name}' does not exist."));
+                    let warning = Error::ResourceGroupNotExists { name: name.to_owned() };
+                    self.warn(warning.code(), warning.to_string());
                 }
             }
             _ => {}

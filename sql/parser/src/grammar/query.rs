@@ -243,7 +243,8 @@ impl Parser<'_> {
                 Some("STRAIGHT_JOIN") => select.straight_join = true,
                 Some("SQL_CALC_FOUND_ROWS") => {
                     select.calc_found_rows = true;
-                    self.warn(1287, "SQL_CALC_FOUND_ROWS is deprecated and will be removed in a future release. Consider using two separate queries instead.");
+                    let warning = Error::DeprecatedSqlCalcFoundRows;
+                    self.warn(warning.code(), warning.to_string());
                 }
                 Some("SQL_NO_CACHE") => self.obsolete("SQL_NO_CACHE"),
                 Some(_) => {}
@@ -405,8 +406,7 @@ impl Parser<'_> {
             return Ok(IntoClause::Dumpfile(self.string()?));
         }
         if self.is_ident() {
-            let message = format!("Undeclared variable: {}", self.ident()?);
-            return Err(Error::Mysql { code: 1327, state: "42000", message });
+            return Err(Error::UndeclaredVariable { name: self.ident()? });
         }
         Ok(IntoClause::Vars(self.comma_list(|p| {
             let token = p.expect(Tok::UserVar)?;

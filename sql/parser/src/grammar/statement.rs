@@ -276,10 +276,9 @@ impl Parser<'_> {
             let number = self.unsigned()?;
             self.expect_kw("BUCKETS")?;
             if !(1..=HISTOGRAM_BUCKETS_MAX).contains(&number) {
-                return Err(rutile_error::Error::Mysql {
-                    code: 1690,
-                    state: "22003",
-                    message: "Number of buckets value is out of range in 'ANALYZE TABLE'".to_owned(),
+                return Err(rutile_error::Error::ValueOutOfRange {
+                    kind: "Number of buckets".to_owned(),
+                    expression: "ANALYZE TABLE".to_owned(),
                 });
             }
             buckets = number as u32;

@@ -590,11 +590,8 @@ fn unquoted(text: &[u8]) -> Cow<'_, str> {
 
 /// Hash and text of a statement, which must be one.
 pub fn digest(sql: &[u8], options: ParseOptions) -> Result<([u8; 32], String)> {
-    let parsed = parse_one(sql, options).map_err(|error| Error::Mysql {
-        code: 3676,
-        state: "HY000",
-        message: format!("Could not parse argument to digest function: \"{error}\"."),
-    })?;
+    let parsed =
+        parse_one(sql, options).map_err(|error| Error::ParseErrorInDigestFn { reason: error.to_string() })?;
     let digest = Digest::of(&sql[..parsed.end], options);
     Ok((digest.hash(), digest.text()))
 }

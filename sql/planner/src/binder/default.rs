@@ -147,11 +147,7 @@ impl Binder<'_> {
                 let value = rutile_catalog::table::constraint::default_value(&self.ctx.statement.eval, info)?;
                 Ok(Expr::literal(value, info.ty.clone()))
             }
-            D::Expr(_) => Err(Error::Mysql {
-                code: 3773,
-                state: "HY000",
-                message: "DEFAULT function cannot be used with default value expressions".into(),
-            }),
+            D::Expr(_) => Err(Error::DefaultAsVal),
         }
     }
 }

@@ -6,6 +6,7 @@ use rutile_expr::context::{Level, Warnings};
 
 use crate::plan::logical::{IndexHint, IndexHintKind, Join, JoinKind, JoinMethod, LogicalPlan};
 use crate::plan::schema::Schema;
+use rutile_error::Error;
 use rutile_parser::ast;
 use rutile_parser::ast::Hint;
 
@@ -46,8 +47,8 @@ fn known_tables(plan: &LogicalPlan, hint: &Hint, warnings: &Warnings) -> Vec<Str
     let mut known = Vec::new();
     for table in hint.tables.iter().filter(|_| takes_tables) {
         if let Some(block) = table.block.as_ref().or(hint.block.as_ref()) {
-            let message = format!("Query block name `{block}` is not found for {} hint", hint.name);
-            warnings.push(Level::Warning, 3127, message);
+            let warning = Error::UnknownQbName { block: block.to_string(), hint: hint.name.to_string() };
+            warnings.push(Level::Warning, warning.code(), warning.to_string());
         } else if has_table(plan, &table.name) {
             known.push(table.name.clone());
         } else {
@@ -59,8 +60,12 @@ fn known_tables(plan: &LogicalPlan, hint: &Hint, warnings: &Warnings) -> Vec<Str
                 },
                 _ => format!("@`select#{}`", hint.select),
             };
-            let message = format!("Unresolved name `{}`{place} for {} hint", table.name, hint.name);
-            warnings.push(Level::Warning, 3128, message);
+            let warning = Error::UnresolvedHintTable {
+                table: table.name.to_string(),
+                place: place.to_string(),
+                hint: hint.name.to_string(),
+            };
+            warnings.push(Level::Warning, warning.code(), warning.to_string());
         }
     }
     known
@@ -84,8 +89,8 @@ fn choose_indexes(plan: &mut LogicalPlan, hint: &Hint, kind: IndexHintKind, warn
             let (known, unknown): (Vec<_>, Vec<_>) = hint.indexes.iter().cloned().partition(is_known);
             for index in unknown {
                 let place = format!("`{}`@`select#{}` `{index}`", scan.alias, hint.select);
-                let message = format!("Unresolved name {place} for {} hint", hint.name);
-                warnings.push(Level::Warning, 3128, message);
+                let warning = Error::UnresolvedHintName { name: place, hint: hint.name.to_string() };
+                warnings.push(Level::Warning, warning.code(), warning.to_string());
             }
             let indexes: Vec<_> = if hint.indexes.is_empty() { indexes().collect() } else { known };
             if !indexes.is_empty() {

@@ -117,8 +117,7 @@ pub fn plan(statement: &ast::Statement, params: usize, ctx: BindContext<'_>) -> 
     let access = ctx.statement.environment.access();
     let hidden = |used: &TableUse| !access.has_some(Privileges::SELECT, &used.db, &used.table.name);
     if uses.iter().any(|used| used.definer.is_some() && hidden(used)) {
-        let message = "EXPLAIN/SHOW can not be issued; lacking privileges for underlying table".to_owned();
-        return Err(Error::Mysql { code: 1345, state: "HY000", message });
+        return Err(Error::ViewNoExplain);
     }
     let cell = || {
         FieldType::varchar(

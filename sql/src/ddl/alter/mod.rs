@@ -330,11 +330,7 @@ fn apply(altered: &mut Altered, action: &AlterAction, ctx: &StatementContext) ->
         }
         A::DropConstraint(name) => match altered.table.index(name).is_some_and(|index| index.unique) {
             true => drop_one(altered, name),
-            false => Err(Error::Mysql {
-                code: 3940,
-                state: "HY000",
-                message: format!("Constraint '{name}' does not exist."),
-            }),
+            false => Err(Error::ConstraintNotFound { name: name.clone() }),
         },
         A::DropForeignKey(name) => match drop_foreign_key(altered, name) {
             true => Ok(()),

@@ -22,20 +22,19 @@ use rutile_planner::context::StatementContext;
 use super::algorithm::Way;
 use super::{Altered, base_table};
 use crate::ddl::definition::partition;
-use crate::ddl::definition::partition::refused;
 use crate::ddl::exclusive::{Found, exclusively, exclusively_after};
 use crate::ddl::{database_name, find_table, job};
 
 fn not_partitioned() -> Error {
-    refused(1505, "Partition management on a not partitioned table is not possible")
+    Error::PartitionMgmtOnNonpartitioned
 }
 
 fn all_would_go() -> Error {
-    refused(1508, "Cannot remove all partitions, use DROP TABLE instead")
+    Error::DropLastPartition
 }
 
 fn wrong_list(action: &str) -> Error {
-    refused(1507, format!("Error in list of partitions to {action}"))
+    Error::DropPartitionNonExistent { action: action.to_owned() }
 }
 
 fn is_by_value(partitioning: &Partitioning) -> bool {
@@ -63,9 +62,9 @@ pub fn apply(altered: &mut Altered, action: &PartitionAction, ctx: &StatementCon
         A::AddCount(_) if is_by_value(&partitioning) => {
             let is_range = partitioning.function.method == PartitionMethod::Range;
             let name = if is_range { "RANGE" } else { "LIST" };
-            return Err(refused(1492, format!("For {name} partitions each partition must be defined")));
+            return Err(Error::PartitionsMustBeDefined { method: name });
         }
-        A::AddCount(0) => return Err(refused(1514, "At least one partition must be added")),
+        A::AddCount(0) => return Err(Error::AddPartitionNoNewPartition),
         A::AddCount(count) => {
             let total = (partitioning.partitions.len() as u64).saturating_add(*count);
             if total > partition::PARTITIONS_MAX {
@@ -84,9 +83,9 @@ pub fn apply(altered: &mut Altered, action: &PartitionAction, ctx: &StatementCon
             partitioning.written = Written::Each;
         }
         A::Coalesce(_) if is_by_value(&partitioning) => {
-            return Err(refused(1509, "COALESCE PARTITION can only be used on HASH/KEY partitions"));
+            return Err(Error::CoalesceOnlyOnHashPartition);
         }
-        A::Coalesce(0) => return Err(refused(1515, "At least one partition must be coalesced")),
+        A::Coalesce(0) => return Err(Error::CoalescePartitionNoPartition),
         A::Coalesce(count) => {
             let left = partitioning.partitions.len() as u64;
             let left = left.checked_sub(*count).filter(|left| *left > 0).ok_or_else(all_would_go)?;
@@ -97,9 +96,7 @@ pub fn apply(altered: &mut Altered, action: &PartitionAction, ctx: &StatementCon
         }
         A::Reorganize(names, _) if names.is_empty() => {
             if is_by_value(&partitioning) {
-                let message = "REORGANIZE PARTITION without parameters can only be used on auto-partitioned tables \
-                               using HASH PARTITIONs";
-                return Err(refused(1511, message));
+                return Err(Error::ReorgNoParam);
             }
             return Ok(());
         }
@@ -129,10 +126,7 @@ fn defined(
         let each = partitioning.parts_each();
         partition::name_subpartitions(&mut all, each);
         if all.iter().any(|info| info.subpartitions.len() != each) {
-            return Err(refused(
-                1064,
-                "Wrong number of subpartitions defined, mismatch with previous setting",
-            ));
+            return Err(Error::PartitionWrongNoSubpart);
         }
     }
     Ok(all)
@@ -147,7 +141,7 @@ fn reorganize(
     ctx: &StatementContext,
 ) -> Result<()> {
     if names.len() > partitioning.partitions.len() {
-        return Err(refused(1516, "More partitions to reorganize than there are partitions"));
+        return Err(Error::ReorgPartitionNotExist);
     }
     let mut places = Vec::with_capacity(names.len());
     for name in names {
@@ -161,20 +155,16 @@ fn reorganize(
         return Err(wrong_list("REORGANIZE"));
     }
     if !is_by_value(partitioning) && names.len() != defs.len() {
-        let message =
-            "REORGANIZE PARTITION can only be used to reorganize partitions not to change their numbers";
-        return Err(refused(1510, message));
+        return Err(Error::ReorgHashOnlyOnSameNo);
     }
     let is_range = partitioning.function.method == PartitionMethod::Range;
     if is_range && last - first + 1 != places.len() {
-        return Err(refused(1519, "When reorganizing a set of partitions they must be in consecutive order"));
+        return Err(Error::ConsecutiveReorgPartitions);
     }
     let new = defined(table, partitioning, defs, ctx)?;
     let (old_end, new_end) = (&partitioning.partitions[last].values, new.last().map(|info| &info.values));
     if is_range && last + 1 < partitioning.partitions.len() && new_end != Some(old_end) {
-        let message = "Reorganize of range partitions cannot change total ranges except for last partition where it \
-                       can extend the range";
-        return Err(refused(1520, message));
+        return Err(Error::ReorgOutsideRange);
     }
     for place in places.into_iter().rev() {
         partitioning.partitions.remove(place);
@@ -259,7 +249,7 @@ fn edit(
             fresh.extend(first..partitioning.physical().count());
         }
         PartitionAction::Drop(_) if !is_by_value(&partitioning) => {
-            return Err(refused(1512, "DROP PARTITION can only be used on RANGE/LIST partitions"));
+            return Err(Error::OnlyOnRangeListPartition);
         }
         PartitionAction::Drop(names) => {
             for name in names {
@@ -308,10 +298,7 @@ async fn exchange(
 ) -> Result<()> {
     let other_database = database_name(other, ctx)?;
     if ctx.schema.temporary(&other_database, &other.name).is_some() {
-        return Err(refused(
-            1733,
-            format!("Table to exchange with partition is temporary: '{}'", other.name),
-        ));
+        return Err(Error::PartitionExchangeTempTable { table: other.name.clone() });
     }
     let find = |schema: &InfoSchema| {
         find_table(schema, &other_database, &other.name)?;
@@ -366,20 +353,17 @@ fn place_of(partitioning: &Partitioning, name: &str) -> Option<usize> {
 fn check_alike(table: &TableInfo, partition: &str, other: &TableInfo) -> Result<()> {
     let partitioning = table.partitioning.as_ref().ok_or_else(not_partitioned)?;
     if other.partitioning.is_some() {
-        let message = format!("Table to exchange with partition is partitioned: '{}'", other.name);
-        return Err(refused(1732, message));
+        return Err(Error::PartitionExchangePartTable { table: other.name.clone() });
     }
     if !other.foreign_keys.is_empty() {
-        let message =
-            format!("Table to exchange with partition has foreign key references: '{}'", other.name);
-        return Err(refused(1740, message));
+        return Err(Error::PartitionExchangeForeignKey { table: other.name.clone() });
     }
     let places = partitioning.places_of(partition).ok_or_else(|| Error::UnknownPartition {
         partition: partition.to_owned(),
         table: table.name.clone(),
     })?;
     if places.len() != 1 {
-        return Err(refused(1734, "Subpartitioned table, use subpartition instead of partition"));
+        return Err(Error::PartitionInsteadOfSubpartition);
     }
     let columns = |table: &TableInfo| -> Vec<_> {
         table.columns.iter().map(|column| (column.name.to_lowercase(), column.ty.clone())).collect()
@@ -394,7 +378,7 @@ fn check_alike(table: &TableInfo, partition: &str, other: &TableInfo) -> Result<
         || indexes(table) != indexes(other)
         || table.engine() != other.engine()
     {
-        return Err(refused(1736, "Tables have different definitions"));
+        return Err(Error::TablesDifferentMetadata);
     }
     // Rows and entries are stored under these.
     let ids = |table: &TableInfo| {
@@ -428,7 +412,7 @@ async fn check_rows(
             let handle = row::handle_of_row_key(other, &pair.key)?;
             let values = row::decode_row(&ctx.eval, other, &handle, &pair.value)?;
             if router.place_of(&ctx.eval, table, &values).ok() != place {
-                return Err(refused(1737, "Found a row that does not match the partition"));
+                return Err(Error::RowDoesNotMatchPartition);
             }
         }
     }

@@ -34,11 +34,7 @@ pub fn check_kept(altered: &mut Altered) -> Result<()> {
             continue;
         }
         if let Some(name) = moved(expression::references(&check.expr)?) {
-            let message = format!(
-                "Check constraint '{}' uses column '{name}', hence column cannot be dropped or renamed.",
-                check.name
-            );
-            return Err(Error::Mysql { code: 3959, state: "HY000", message });
+            return Err(Error::DependentByCheckConstraint { name: check.name.clone(), column: name });
         }
     }
     let mut recomputed = reads_changed_default(&old, new)?;
@@ -54,11 +50,7 @@ pub fn check_kept(altered: &mut Altered) -> Result<()> {
             }
         }
         if let Some(name) = moved(default_expr::references(before)?).filter(|_| !is_anew) {
-            let message = format!(
-                "Column '{name}' of table '{}' has a default value expression dependency and cannot be dropped or renamed.",
-                old.name
-            );
-            return Err(Error::Mysql { code: 3766, state: "HY000", message });
+            return Err(Error::DependentByDefaultGeneratedValue { column: name, table: old.name.clone() });
         }
     }
     if recomputed {

@@ -8,10 +8,6 @@ use rutile_parser::{IDENT_LENGTH_MAX, ast};
 
 use super::expression;
 
-fn refused(code: u16, message: String) -> Error {
-    Error::Mysql { code, state: "HY000", message }
-}
-
 /// Adds a constraint to a table's description.
 pub fn add(
     table: &mut TableInfo,
@@ -23,7 +19,7 @@ pub fn add(
 ) -> Result<()> {
     let name = name.cloned().map_or_else(|| generated_name(table), Ok)?;
     if position(table, &name).is_some() {
-        return Err(refused(3822, format!("Duplicate check constraint name '{name}'.")));
+        return Err(Error::CheckConstraintDupName { name });
     }
     for column in expr.column_names() {
         if table.column_offset(&column.name).is_none() {
@@ -31,8 +27,7 @@ pub fn add(
         }
     }
     if let Some(function) = disallowed(expr) {
-        let message = format!("An expression of a check constraint '{name}' contains disallowed function");
-        return Err(refused(3814, format!("{message}{function}.")));
+        return Err(Error::CheckConstraintNamedFunctionIsNotAllowed { name, function });
     }
     let charset = ctx.connection_collation.charset().name();
     let expr = expr.canonical(charset).unwrap_or_else(|| text.to_owned());
@@ -84,7 +79,7 @@ pub fn position(table: &TableInfo, name: &str) -> Option<usize> {
 
 /// The error of a name that no constraint has.
 pub fn missing(name: &str) -> Error {
-    refused(3821, format!("Check constraint '{name}' is not found in the table."))
+    Error::CheckConstraintNotFound { name: name.to_owned() }
 }
 
 /// A column goes, and with it the constraints that read no other.

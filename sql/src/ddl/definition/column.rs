@@ -99,8 +99,9 @@ fn column_type(
         matches!(def.ty.name, TypeName::VarChar | TypeName::VarBinary) && !ctx.sql_mode.is_strict();
     match types::field_type(&def.name, &def.ty, collate, table) {
         Err(Error::TooBigFieldLength { .. }) if may_grow => {
-            let message = format!("Converting column '{}' from {from} to {to}", def.name);
-            ctx.note(&rutile_expr::Error::refused(1246, message));
+            let note =
+                Error::AutoConvert { column: def.name.clone(), from: from.to_string(), to: to.to_string() };
+            ctx.note(&rutile_expr::Error::refused(note.code(), note.to_string()));
             types::field_type(&def.name, &DataType { name, ..def.ty.clone() }, collate, table)
         }
         found => found,

@@ -18,18 +18,12 @@ pub fn check(table: &TableInfo) -> Result<()> {
                 .ok_or_else(|| Error::bad_field(name.clone(), "default value expression"))?;
             let target = &table.columns[other];
             let computed = target.generated.is_some() || matches!(target.default, ColumnDefault::Expr(_));
-            let (code, rest) = match () {
-                () if target.auto_increment => (3768, "an auto-increment column."),
-                () if other >= offset && computed => (
-                    3767,
-                    "a column defined after it if that column is a generated column or has an expression as \
-                     default value.",
-                ),
-                () => continue,
-            };
-            let message =
-                format!("Default value expression of column '{}' cannot refer to {rest}", column.name);
-            return Err(Error::Mysql { code, state: "HY000", message });
+            if target.auto_increment {
+                return Err(Error::DefaultValGeneratedRefAutoInc { column: column.name.clone() });
+            }
+            if other >= offset && computed {
+                return Err(Error::DefaultValGeneratedNonPrior { column: column.name.clone() });
+            }
         }
     }
     Ok(())

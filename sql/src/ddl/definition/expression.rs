@@ -99,21 +99,18 @@ pub fn has_variable(expr: &ast::Expr) -> bool {
 }
 
 impl Owner<'_> {
-    /// `codes`: of a default, a generated column, a key part.
-    fn refused(self, codes: [u16; 3], rest: &str) -> Error {
-        let (code, message) = match self {
-            Owner::Default(name) => (codes[0], format!("Default value expression of column '{name}' {rest}")),
-            Owner::Generated(name) => (codes[1], format!("Expression of generated column '{name}' {rest}")),
-            Owner::KeyPart(name) => (codes[2], format!("Expression of functional index '{name}' {rest}")),
-        };
-        Error::Mysql { code, state: "HY000", message }
-    }
-
     fn disallows(self, function: &str) -> Error {
         match self {
             // MySQL does not name it here.
-            Owner::KeyPart(_) => self.refused([0, 0, 3758], "contains a disallowed function."),
-            _ => self.refused([3770, 3763, 0], &format!("contains a disallowed function: {function}.")),
+            Owner::KeyPart(name) => Error::FunctionalIndexFunctionIsNotAllowed { index: name.to_owned() },
+            Owner::Default(name) => Error::DefaultValGeneratedNamedFunctionIsNotAllowed {
+                column: name.to_owned(),
+                function: function.to_owned(),
+            },
+            Owner::Generated(name) => Error::GeneratedColumnNamedFunctionIsNotAllowed {
+                column: name.to_owned(),
+                function: function.to_owned(),
+            },
         }
     }
 
@@ -137,22 +134,27 @@ impl Owner<'_> {
 pub fn stored(owner: Owner<'_>, expr: &ast::Expr, source: &str, ctx: &EvalContext) -> Result<String> {
     if has_variable(expr) {
         // MySQL says so of generated columns, too.
-        let message = format!(
-            "Default value expression of column '{}' cannot refer user or system variables.",
-            owner.name()
-        );
-        return Err(Error::Mysql { code: 3772, state: "HY000", message });
+        return Err(Error::DefaultValGeneratedVariables { column: owner.name().to_owned() });
     }
     if has_subquery(expr) {
-        return Err(owner.refused([3769, 3102, 3758], "contains a disallowed function."));
+        return Err(match owner {
+            Owner::Default(name) => {
+                Error::DefaultValGeneratedFunctionIsNotAllowed { column: name.to_owned() }
+            }
+            Owner::Generated(name) => Error::GeneratedColumnFunctionIsNotAllowed { column: name.to_owned() },
+            Owner::KeyPart(name) => Error::FunctionalIndexFunctionIsNotAllowed { index: name.to_owned() },
+        });
     }
     if matches!(expr, E::Row(_)) {
-        return Err(owner.refused([3771, 3764, 3800], "cannot refer to a row value."));
+        return Err(match owner {
+            Owner::Default(name) => Error::DefaultValGeneratedRowValue { column: name.to_owned() },
+            Owner::Generated(name) => Error::GeneratedColumnRowValue { column: name.to_owned() },
+            Owner::KeyPart(name) => Error::FunctionalIndexRowValueIsNotAllowed { index: name.to_owned() },
+        });
     }
     for name in functions(expr) {
         if rutile_expr::agg::is_aggregate(&name) {
-            let message = "Invalid use of group function".to_owned();
-            return Err(Error::Mysql { code: 1111, state: "HY000", message });
+            return Err(Error::InvalidGroupFunction);
         }
         let known = rutile_expr::registry::exists(&name);
         if !known || !owner.allows(&name) {

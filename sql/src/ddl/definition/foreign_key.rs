@@ -163,9 +163,7 @@ pub fn check_engine(old: &TableInfo, new: &TableInfo, place: Place<'_>) -> Resul
     if new.has_foreign_keys() || !has_keys {
         return Ok(());
     }
-    let message =
-        "Cannot change table's storage engine because the table participates in a foreign key constraint.";
-    Err(Error::Mysql { code: 3776, state: "HY000", message: message.to_owned() })
+    Err(Error::FkCannotChangeEngine)
 }
 
 /// `t_ibfk_3`

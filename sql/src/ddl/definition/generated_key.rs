@@ -18,10 +18,6 @@ fn is_on(ctx: &StatementContext, variable: &str) -> bool {
     matches!(value, Ok((Datum::Int(1) | Datum::UInt(1), _)))
 }
 
-fn refused(code: u16, message: &str) -> Error {
-    Error::Mysql { code, state: "HY000", message: message.to_owned() }
-}
-
 /// The statement with the column, if it is wanted and the table has no primary key.
 pub fn with_key<'c>(create: &'c CreateTable, ctx: &StatementContext) -> Result<Cow<'c, CreateTable>> {
     use ColumnOption as O;
@@ -38,18 +34,12 @@ pub fn with_key<'c>(create: &'c CreateTable, ctx: &StatementContext) -> Result<C
         };
     }
     if create.columns.iter().any(|column| column.name.eq_ignore_ascii_case(NAME)) {
-        return Err(refused(
-            4108,
-            "Failed to generate invisible primary key. Column 'my_row_id' already exists.",
-        ));
+        return Err(Error::GipkColumnExists);
     }
     if has(&|option| matches!(option, O::AutoIncrement))
         || create.columns.iter().any(|column| column.ty.name == TypeName::Serial)
     {
-        return Err(refused(
-            4109,
-            "Failed to generate invisible primary key. Auto-increment column already exists.",
-        ));
+        return Err(Error::GipkFailedAutoincColumnExists);
     }
     let ty = DataType { unsigned: true, ..DataType::plain(TypeName::BigInt) };
     let options = vec![O::NotNull, O::AutoIncrement, O::Invisible, O::PrimaryKey];
@@ -60,10 +50,7 @@ pub fn with_key<'c>(create: &'c CreateTable, ctx: &StatementContext) -> Result<C
 
 /// `sql_require_primary_key`
 fn missing() -> Error {
-    refused(
-        3750,
-        "Unable to create or change a table without a primary key, when the system variable 'sql_require_primary_key' is set. Add a primary key to the table or unset this variable to avoid this message. Note that tables without a primary key can cause performance problems in row-based replication, so please consult your DBA before changing this setting.",
-    )
+    Error::TableWithoutPk
 }
 
 /// Whether a table's primary key is such a one.
@@ -101,17 +88,11 @@ pub fn check_alter(
                 _ => continue,
             };
             if name.eq_ignore_ascii_case(NAME) {
-                return Err(refused(
-                    4110,
-                    "Altering generated invisible primary key column 'my_row_id' is not allowed.",
-                ));
+                return Err(Error::GipkColumnAlterNotAllowed);
             }
         }
         if new.column_offset(NAME).is_some() && new.primary().is_none() {
-            return Err(refused(
-                4111,
-                "Please drop primary key column to be able to drop generated invisible primary key.",
-            ));
+            return Err(Error::DropPkColumnToDropGipk);
         }
     }
     if loses_key && is_on(ctx, "sql_require_primary_key") { Err(missing()) } else { Ok(()) }

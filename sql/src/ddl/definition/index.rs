@@ -98,18 +98,10 @@ fn generated_name(column: &str, taken: impl Fn(&str) -> bool) -> String {
 fn prefix_of(column: &ColumnInfo, length: Option<u64>) -> Result<Option<u32>> {
     let ty = column.key_type();
     if ty.tp == MysqlType::Json {
-        return Err(Error::Mysql {
-            code: 3152,
-            state: "42000",
-            message: format!(
-                "JSON column '{}' supports indexing only via generated columns on a specified JSON path.",
-                column.name
-            ),
-        });
+        return Err(Error::JsonUsedAsKey { column: column.name.clone() });
     }
     if ty.tp == MysqlType::Vector {
-        let message = format!("Non-scalar (e.g., vector) column '{}' cannot be used as key.", column.name);
-        return Err(Error::Mysql { code: 6134, state: "HY000", message });
+        return Err(Error::NonScalarUsedAsKey { column: column.name.clone() });
     }
     let Some(length) = length else {
         return if ty.is_blob() {
@@ -122,11 +114,7 @@ fn prefix_of(column: &ColumnInfo, length: Option<u64>) -> Result<Option<u32>> {
         return Err(Error::WrongSubKey);
     }
     if length == 0 {
-        return Err(Error::Mysql {
-            code: 1391,
-            state: "HY000",
-            message: format!("Key part '{}' length cannot be 0", column.name),
-        });
+        return Err(Error::KeyPartZero { column: column.name.clone() });
     }
     if ty.is_blob() {
         return match u32::try_from(length) {

@@ -22,17 +22,13 @@ pub fn has_any(def: &IndexDef) -> bool {
     def.columns.iter().any(|part| matches!(part.part, IndexPart::Expr { .. }))
 }
 
-fn refused(code: u16, message: &str) -> Error {
-    Error::Mysql { code, state: "HY000", message: message.to_owned() }
-}
-
 /// Not every kind of index takes expressions.
 pub fn check_kind(def: &IndexDef) -> Result<()> {
     match def.kind {
         _ if !has_any(def) => Ok(()),
-        IndexKind::Primary => Err(refused(3756, "The primary key cannot be a functional index")),
-        IndexKind::Fulltext => Err(refused(3759, "Fulltext functional index is not supported.")),
-        IndexKind::Spatial => Err(refused(3760, "Spatial functional index is not supported.")),
+        IndexKind::Primary => Err(Error::FunctionalIndexPrimaryKey),
+        IndexKind::Fulltext => Err(Error::FulltextFunctionalIndex),
+        IndexKind::Spatial => Err(Error::SpatialFunctionalIndex),
         IndexKind::Unique | IndexKind::Plain => Ok(()),
     }
 }
@@ -91,18 +87,14 @@ fn judge(
     ctx: &StatementContext,
 ) -> Result<Values> {
     if matches!(expr, ast::Expr::Column(_)) {
-        return Err(refused(
-            3762,
-            "Functional index on a column is not supported. Consider using a regular index instead.",
-        ));
+        return Err(Error::FunctionalIndexOnField);
     }
     let stored = expression::stored(Owner::KeyPart(index), expr, text, &ctx.eval)?;
     for name in expr.column_names() {
         let column = columns.iter().find(|c| !c.hidden && c.name.eq_ignore_ascii_case(&name.name));
         let column = column.ok_or_else(|| Error::bad_field(&name.name, "functional index"))?;
         if column.auto_increment {
-            let message = format!("Functional index '{index}' cannot refer to an auto-increment column.");
-            return Err(refused(3754, &message));
+            return Err(Error::FunctionalIndexRefAutoIncrement { index: index.to_string() });
         }
     }
     let context = BindContext { statement: ctx, param_types: &[] };
@@ -116,15 +108,9 @@ fn judge(
     let bound = bind_over_columns(&stored, columns, context)?;
     let ty = shown_type(&bound, true).with_not_null(false);
     match ty.tp {
-        MysqlType::Json | MysqlType::Geometry => Err(refused(
-            3753,
-            "Cannot create a functional index on a function that returns a JSON or GEOMETRY value.",
-        )),
+        MysqlType::Json | MysqlType::Geometry => Err(Error::FunctionalIndexOnJsonOrGeometryFunction),
         // Texts of expressions have no kind but their length.
-        _ if ty.is_blob() || (ty.is_string() && ty.flen > CHARS_MAX) => Err(refused(
-            3757,
-            "Cannot create a functional index on an expression that returns a BLOB or TEXT. Please consider using CAST.",
-        )),
+        _ if ty.is_blob() || (ty.is_string() && ty.flen > CHARS_MAX) => Err(Error::FunctionalIndexOnLob),
         _ => Ok(Values { expr: stored, ty, elements: None }),
     }
 }

@@ -62,21 +62,15 @@ const ALLOWED: [&str; 33] = [
     "ceil",
 ];
 
-/// An error of MySQL's with SQLSTATE HY000.
-pub fn refused(code: u16, message: impl Into<String>) -> Error {
-    Error::Mysql { code, state: "HY000", message: message.into() }
-}
-
 /// Divides a table as its definition says. Its columns and indexes are there.
 pub fn divide(table: &mut TableInfo, clause: &ast::PartitionClause, ctx: &StatementContext) -> Result<()> {
     let function = function(table, &clause.function, ctx)?;
     let sub = clause.sub.as_ref().map(|sub| self::function(table, sub, ctx)).transpose()?;
     let by_value = matches!(function.method, PartitionMethod::Range | PartitionMethod::List);
     if sub.is_some() && !by_value {
-        let only = "It is only possible to mix RANGE/LIST partitioning with HASH/KEY partitioning for subpartitioning";
-        return Err(refused(1500, only));
+        return Err(Error::Subpartition);
     }
-    let zero = |what| refused(1504, format!("Number of {what} = 0 is not an allowed value"));
+    let zero = |what| Error::NoParts { what };
     if clause.count == Some(0) {
         return Err(zero("partitions"));
     }
@@ -85,7 +79,7 @@ pub fn divide(table: &mut TableInfo, clause: &ast::PartitionClause, ctx: &Statem
     }
     if by_value && clause.partitions.is_empty() {
         let name = if function.method == PartitionMethod::Range { "RANGE" } else { "LIST" };
-        return Err(refused(1492, format!("For {name} partitions each partition must be defined")));
+        return Err(Error::PartitionsMustBeDefined { method: name });
     }
     let count = clause.count.unwrap_or(clause.partitions.len().max(1) as u64);
     let written_subs = clause.partitions.first().map_or(0, |partition| partition.subpartitions.len());
@@ -121,11 +115,11 @@ pub fn divide(table: &mut TableInfo, clause: &ast::PartitionClause, ctx: &Statem
 }
 
 pub fn no_temporary() -> Error {
-    refused(1562, "Cannot create temporary table with partitions")
+    Error::PartitionNoTemporary
 }
 
 pub fn too_many() -> Error {
-    refused(1499, "Too many partitions (including subpartitions) were defined")
+    Error::TooManyPartitions
 }
 
 /// Subpartitions that have no definition.
@@ -140,7 +134,7 @@ pub fn name_subpartitions(partitions: &mut [PartitionInfo], count: usize) {
 /// A partition as it was written. The table knows its function.
 pub fn defined(table: &TableInfo, def: &ast::PartitionDef, ctx: &StatementContext) -> Result<PartitionInfo> {
     if def.name.is_empty() || def.name.ends_with(' ') {
-        return Err(refused(1567, "Incorrect partition name"));
+        return Err(Error::WrongPartitionName);
     }
     let mut info = with_options(table, def)?;
     info.values = values(table, def, ctx)?;
@@ -156,10 +150,7 @@ fn with_options(table: &TableInfo, def: &ast::PartitionDef) -> Result<PartitionI
         match name.as_str() {
             "ENGINE" if value.eq_ignore_ascii_case(table.engine()) => {}
             "ENGINE" => {
-                return Err(refused(
-                    1497,
-                    "The mix of handlers in the partitions is not allowed in this version of MySQL",
-                ));
+                return Err(Error::MixHandler);
             }
             _ => info.options.push((name.clone(), value.clone())),
         }
@@ -188,11 +179,11 @@ fn function(
         ast::PartitionBy::Columns(columns) => {
             for (place, name) in columns.iter().enumerate() {
                 if columns[..place].iter().any(|other| other.eq_ignore_ascii_case(name)) {
-                    return Err(refused(1652, format!("Duplicate partition field name '{name}'")));
+                    return Err(Error::SameNamePartitionField { column: name.clone() });
                 }
             }
             if columns.len() > COLUMNS_MAX {
-                return Err(refused(1655, "Too many fields in 'list of partition fields'"));
+                return Err(Error::TooManyPartitionFuncFields);
             }
             PartitionBy::Columns(columns.clone())
         }
@@ -211,16 +202,16 @@ fn function(
 }
 
 fn not_allowed_function() -> Error {
-    refused(1564, "This partition function is not allowed")
+    Error::PartitionFunctionIsNotAllowed
 }
 
 fn not_allowed(column: &str) -> Error {
-    refused(1659, format!("Field '{column}' is of a not allowed type for this type of partitioning"))
+    Error::FieldTypeNotAllowedAsPartitionField { column: column.to_owned() }
 }
 
 fn check_column(name: &str, ty: &FieldType, of_values: bool) -> Result<()> {
     if ty.is_blob() || matches!(ty.tp, MysqlType::Json | MysqlType::Geometry | MysqlType::Vector) {
-        return Err(refused(1502, "A BLOB field is not allowed in partition function"));
+        return Err(Error::BlobFieldInPartFunc);
     }
     let by_key_only = matches!(ty.tp, MysqlType::Timestamp | MysqlType::Year | MysqlType::Bit)
         || matches!(ty.family(), Family::Double | Family::Decimal | Family::Enum);
@@ -235,10 +226,7 @@ fn check_expr(table: &TableInfo, expr: &Expr) -> Result<()> {
             _ => Err(not_allowed(&table.columns[*index].name)),
         };
     }
-    let changing = || {
-        let message = "Constant, random or timezone-dependent expressions in (sub)partitioning function are not allowed";
-        Err(refused(1486, message))
-    };
+    let changing = || Err(Error::WrongExprInPartitionFunc);
     if expr.columns().is_empty() {
         return changing();
     }
@@ -251,7 +239,7 @@ fn check_expr(table: &TableInfo, expr: &Expr) -> Result<()> {
     })?;
     match expr.field_type().family() {
         Family::Int => Ok(()),
-        _ => Err(refused(1491, "The PARTITION function returns the wrong type")),
+        _ => Err(Error::PartitionFuncNotAllowed),
     }
 }
 
@@ -270,12 +258,13 @@ fn values(table: &TableInfo, def: &ast::PartitionDef, ctx: &StatementContext) ->
     let key = partition_key(table, &partitioning.function, names)?;
     let types = key.types();
     let is_column = matches!(key, PartitionKey::Columns(_));
-    let only = |name: &str, values: &str| {
-        refused(1480, format!("Only {name} PARTITIONING can use VALUES {values} in partition definition"))
+    let only = |name: &str, values: &str| Error::PartitionWrongValues {
+        method: name.to_owned(),
+        values: values.to_owned(),
     };
     let convert = |list: &[ast::PartitionValue]| -> Result<Vec<PartitionValue>> {
         if list.len() != types.len() {
-            return Err(refused(1653, "Inconsistency in usage of column lists for partitioning"));
+            return Err(Error::PartitionColumnList);
         }
         list.iter().zip(&types).map(|(value, ty)| constant(value, ty, is_column, &def.name, ctx)).collect()
     };
@@ -283,7 +272,7 @@ fn values(table: &TableInfo, def: &ast::PartitionDef, ctx: &StatementContext) ->
         (ast::PartitionValues::LessThan(list), PartitionMethod::Range) => {
             let list = convert(list)?;
             if list.contains(&PartitionValue::Null) {
-                return Err(refused(1566, "Not allowed to use NULL value in VALUES LESS THAN"));
+                return Err(Error::NullInValuesLessThan);
             }
             Ok(PartitionValues::LessThan(list))
         }
@@ -297,14 +286,8 @@ fn values(table: &TableInfo, def: &ast::PartitionDef, ctx: &StatementContext) ->
         }
         (ast::PartitionValues::LessThan(_), _) => Err(only("RANGE", "LESS THAN")),
         (ast::PartitionValues::In(_), _) => Err(only("LIST", "IN")),
-        (ast::PartitionValues::None, PartitionMethod::Range) => Err(refused(
-            1479,
-            "Syntax error: RANGE PARTITIONING requires definition of VALUES LESS THAN for each partition",
-        )),
-        (ast::PartitionValues::None, PartitionMethod::List) => Err(refused(
-            1479,
-            "Syntax error: LIST PARTITIONING requires definition of VALUES IN for each partition",
-        )),
+        (ast::PartitionValues::None, PartitionMethod::Range) => Err(Error::RangePartitionRequiresValues),
+        (ast::PartitionValues::None, PartitionMethod::List) => Err(Error::ListPartitionRequiresValues),
         (ast::PartitionValues::None, _) => Ok(PartitionValues::None),
     }
 }
@@ -328,18 +311,16 @@ fn constant(
     if !is_column {
         return match value {
             Datum::Null => Ok(PartitionValue::Null),
-            Datum::Int(number) if number < 0 && ty.unsigned => {
-                Err(refused(1563, "Partition constant is out of partition function domain"))
-            }
+            Datum::Int(number) if number < 0 && ty.unsigned => Err(Error::PartitionConstDomain),
             Datum::Int(number) => Ok(PartitionValue::Number(number.to_string())),
             Datum::UInt(number) if !ty.unsigned && i64::try_from(number).is_err() => {
-                Err(refused(1563, "Partition constant is out of partition function domain"))
+                Err(Error::PartitionConstDomain)
             }
             Datum::UInt(number) => Ok(PartitionValue::Number(number.to_string())),
-            _ => Err(refused(1697, format!("VALUES value for partition '{partition}' must have type INT"))),
+            _ => Err(Error::ValuesIsNotIntType { partition: partition.to_string() }),
         };
     }
-    let wrong = || refused(1654, "Partition column values of incorrect type");
+    let wrong = || Error::WrongTypeColumnValue;
     let value = match value {
         Datum::Null => return Ok(PartitionValue::Null),
         Datum::Int(_) | Datum::UInt(_) if ty.family() == Family::Int => {
@@ -385,17 +366,14 @@ pub fn check(table: &TableInfo, ctx: &StatementContext) -> Result<()> {
         let has = |offset: &usize| index.columns.iter().any(|p| p.offset == *offset && p.prefix.is_none());
         if !columns.iter().all(has) {
             let kind = if index.primary { "PRIMARY KEY" } else { "UNIQUE INDEX" };
-            let message = format!(
-                "A {kind} must include all columns in the table's partitioning function (prefixed columns are not considered)."
-            );
-            return Err(refused(1503, message));
+            return Err(Error::UniqueKeyNeedAllFieldsInPf { kind });
         }
     }
     Ok(())
 }
 
 pub fn no_foreign_keys() -> Error {
-    refused(1506, "Foreign keys are not yet supported in conjunction with partitioning")
+    Error::ForeignKeyOnPartitioned
 }
 
 fn check_names(partitioning: &Partitioning) -> Result<()> {
@@ -403,7 +381,7 @@ fn check_names(partitioning: &Partitioning) -> Result<()> {
     for partition in &partitioning.partitions {
         for info in std::iter::once(partition).chain(&partition.subpartitions) {
             if !names.insert(info.name.to_lowercase()) {
-                return Err(refused(1517, format!("Duplicate partition name {}", info.name)));
+                return Err(Error::SameNamePartition { partition: info.name.clone() });
             }
         }
     }
@@ -420,24 +398,18 @@ fn check_order(partitioning: &Partitioning, types: &[FieldType]) -> Result<()> {
             PartitionValues::None => {}
             PartitionValues::LessThan(end) => {
                 if place + 1 < count && end.iter().all(|value| *value == PartitionValue::MaxValue) {
-                    return Err(refused(1481, "MAXVALUE can only be used in last partition definition"));
+                    return Err(Error::PartitionMaxvalue);
                 }
                 let end = encode_all(end, types, &eval)?;
                 if end <= last {
-                    return Err(refused(
-                        1493,
-                        "VALUES LESS THAN value must be strictly increasing for each partition",
-                    ));
+                    return Err(Error::RangeNotIncreasing);
                 }
                 last = end;
             }
             PartitionValues::In(list) => {
                 for value in list {
                     if !known.insert(encode_all(value, types, &eval)?) {
-                        return Err(refused(
-                            1495,
-                            "Multiple definition of same constant in list partitioning",
-                        ));
+                        return Err(Error::MultipleDefConstInListPart);
                     }
                 }
             }
@@ -459,11 +431,7 @@ pub fn check_altered(old: &TableInfo, altered: &mut Altered, ctx: &StatementCont
             let column = &old.columns[offset];
             let now = new.columns.iter().find(|now| now.id == column.id && now.name == column.name);
             let Some(now) = now else {
-                let message = format!(
-                    "Column '{}' has a partitioning function dependency and cannot be dropped or renamed.",
-                    column.name
-                );
-                return Err(refused(3855, message));
+                return Err(Error::DependentByPartitionFunc { column: column.name.clone() });
             };
             if now.ty.clone().with_not_null(false) != column.ty.clone().with_not_null(false) {
                 moves = true;

@@ -79,20 +79,17 @@ fn shown(name: &str, value: &str, table: &str) -> Result<Option<(String, Option<
         }
         "INDEX DIRECTORY" => return Err(Error::NoSuchEngineOption { table: table.to_owned() }),
         "ENGINE_ATTRIBUTE" => {
-            let message = "Storage engine 'InnoDB' does not support ENGINE_ATTRIBUTE.".to_owned();
-            return Err(Error::Mysql { code: 3981, state: "HY000", message });
+            return Err(Error::EngineAttributeNotSupported);
         }
         "DATA DIRECTORY" => {
-            let message = "The DATA DIRECTORY location must be in a known directory.".to_owned();
-            return Err(Error::Mysql { code: 3121, state: "HY000", message });
+            return Err(Error::WrongFileName);
         }
         "CONNECTION" | "COMPRESSION" => (!text.is_empty()).then(|| text.to_owned()),
         "INSERT_METHOD" | "PASSWORD" | "UNION" => return Ok(None),
         "ENCRYPTION" if text.eq_ignore_ascii_case("n") => return Ok(None),
         "TABLESPACE" if ["innodb_file_per_table", "innodb_system"].contains(&text) => Some(text.to_owned()),
         "TABLESPACE" => {
-            let message = format!("Tablespace {text} doesn't exist.");
-            return Err(Error::Mysql { code: 3510, state: "HY000", message });
+            return Err(Error::TablespaceMissingWithName { name: text.to_owned() });
         }
         _ => return Err(Error::not_supported(name)),
     };
@@ -127,8 +124,9 @@ pub fn check_engines<'o>(
         if let Some(create) = created
             && let TableOption::Engine(instead) = default_engine(create.temporary, ctx)?
         {
-            let instead = format!("Using storage engine {instead} for table '{}'", create.name.name);
-            ctx.eval.warnings.push(Level::Warning, 1266, instead);
+            let warning =
+                Error::UsingOtherHandler { engine: instead.to_string(), table: create.name.name.clone() };
+            ctx.eval.warnings.push(Level::Warning, warning.code(), warning.to_string());
         }
     }
     Ok(())

@@ -21,12 +21,12 @@ pub async fn ask(verb: JobVerb, ids: &[u64], catalog: &Catalog) -> Result<()> {
     for id in ids {
         let id = JobId(i64::try_from(*id).unwrap_or(i64::MAX));
         let refusal = match meta::job(&snapshot, id).await? {
-            None => Some((8224, format!("DDL Job:{} not found", id.0))),
+            None => Some(Error::DdlJobNotFound { id: id.0 }),
             Some(job) => refusal(verb, &job, meta::wish(&snapshot, id).await?),
         };
-        if let Some((code, message)) = refusal {
+        if let Some(error) = refusal {
             txn.rollback().await?;
-            return Err(Error::Mysql { code, state: "HY000", message });
+            return Err(error);
         }
         match verb {
             JobVerb::Cancel => meta.set_wish(id, Some(Wish::Cancel))?,
@@ -40,36 +40,30 @@ pub async fn ask(verb: JobVerb, ids: &[u64], catalog: &Catalog) -> Result<()> {
 }
 
 /// Why a job does not do that, in TiDB's words.
-fn refusal(verb: JobVerb, job: &Job, wish: Option<Wish>) -> Option<(u16, String)> {
+fn refusal(verb: JobVerb, job: &Job, wish: Option<Wish>) -> Option<Error> {
     let id = job.id.0;
     if job.state.is_over() {
         let done = match verb {
             JobVerb::Cancel => {
-                return Some((8225, format!("This job:{id} is finished, so can't be cancelled")));
+                return Some(Error::CancelFinishedDdlJob { id });
             }
             JobVerb::Pause => "paused",
             JobVerb::Resume => "resumed",
             JobVerb::Limit(_) => "altered",
         };
-        return Some((8260, format!("Job [{id}] can't be {done}: it is finished")));
+        return Some(Error::DdlJobFinished { id, done });
     }
     let goes_back = job.state == JobState::RollingBack || wish == Some(Wish::Cancel);
     let is_almost_done = job.work.as_ref().is_some_and(|work| stages::is_irrevocable(work));
     let freezes = |work: &Arc<Work>| work.anew && (!work.in_use || work.stage >= Stage::Frozen);
     let freezes = job.work.as_ref().is_some_and(freezes);
     match verb {
-        JobVerb::Pause if freezes => {
-            Some((8260, format!("Job [{id}] can't be paused: nobody writes to its table meanwhile")))
-        }
-        JobVerb::Cancel if is_almost_done => {
-            Some((8226, format!("This job:{id} is almost finished, can't be cancelled now")))
-        }
+        JobVerb::Pause if freezes => Some(Error::CannotPauseBlockingDdlJob { id }),
+        JobVerb::Cancel if is_almost_done => Some(Error::CannotCancelDdlJob { id }),
         JobVerb::Pause if goes_back || is_almost_done => {
-            Some((8260, format!("Job [{id}] can't be paused: it is {}", job.state.name())))
+            Some(Error::CannotPauseDdlJob { id, state: job.state.name() })
         }
-        JobVerb::Resume if wish != Some(Wish::Pause) => {
-            Some((8261, format!("Job [{id}] can't be resumed: it is not paused")))
-        }
+        JobVerb::Resume if wish != Some(Wish::Pause) => Some(Error::CannotResumeDdlJob { id }),
         _ => None,
     }
 }

@@ -444,5 +444,5 @@ fn is_passing(error: &Error) -> bool {
 }
 
 pub fn cancelled() -> Error {
-    Error::Mysql { code: 8214, state: "HY000", message: "Cancelled DDL job".to_owned() }
+    Error::CancelledDdlJob
 }

@@ -101,8 +101,7 @@ impl Session {
             None => Ok(()),
             Some((index, fault)) => {
                 let table = &table.name;
-                let message = format!("data inconsistency in table: {table}, index: {index}: {fault}");
-                Err(Error::Mysql { code: 8223, state: "HY000", message })
+                Err(Error::DataInconsistent { table: table.clone(), index, fault })
             }
         }
     }

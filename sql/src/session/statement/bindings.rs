@@ -17,11 +17,7 @@ impl Session {
             (_, _, BindVerb::Create) => None,
             (Some(digest), ..) => {
                 let hash = hex::decode(digest).ok().and_then(|bytes| <[u8; 32]>::try_from(bytes).ok());
-                let message = || format!("'{digest}' is no digest: see SHOW BINDINGS");
-                Some((
-                    hash.ok_or_else(|| Error::Mysql { code: 1105, state: "HY000", message: message() })?,
-                    None,
-                ))
+                Some((hash.ok_or_else(|| Error::InvalidBindingDigest { digest: digest.to_string() })?, None))
             }
             (_, original, _) => {
                 let original = original.as_deref().unwrap_or_default();

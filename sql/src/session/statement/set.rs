@@ -150,29 +150,25 @@ impl Session {
                 );
                 let expected = if mode.is_strict() { companions.0 } else { 0 };
                 if mode.0 & companions.0 != expected {
-                    warn(3135, "'NO_ZERO_DATE', 'NO_ZERO_IN_DATE' and 'ERROR_FOR_DIVISION_BY_ZERO' sql modes should be used with strict mode. They will be merged with strict mode in a future release.".to_owned());
+                    let warning = Error::SqlModeMerged;
+                    warn(warning.code(), warning.to_string());
                 }
                 if mode.contains(SqlMode::PAD_CHAR_TO_FULL_LENGTH) {
-                    warn(3090, "Changing sql mode 'PAD_CHAR_TO_FULL_LENGTH' is deprecated. It will be removed in a future release.".to_owned());
+                    let warning = Error::DeprecatedSqlMode;
+                    warn(warning.code(), warning.to_string());
                 }
             }
             name @ ("character_set_database" | "collation_database" | "default_collation_for_utf8mb4") => {
-                warn(
-                    1681,
-                    format!(
-                        "Updating '{name}' is deprecated. It will be made read-only in a future release."
-                    ),
-                );
+                let warning = Error::DeprecatedSysvarUpdate { name: name.to_owned() };
+                warn(warning.code(), warning.to_string());
             }
             "max_length_for_sort_data" => {
-                warn(
-                    1287,
-                    "'@@max_length_for_sort_data' is deprecated and will be removed in a future release."
-                        .to_owned(),
-                );
+                let warning = Error::DeprecatedMaxLengthForSortData;
+                warn(warning.code(), warning.to_string());
             }
             name @ "explicit_defaults_for_timestamp" if matches!(value, Datum::Int(0)) || word == "off" => {
-                warn(1287, format!("'{name}' is deprecated and will be removed in a future release."));
+                let warning = Error::DeprecatedVariable { name: name.to_owned() };
+                warn(warning.code(), warning.to_string());
             }
             _ => {}
         }
@@ -196,8 +192,8 @@ impl Session {
                 Datum::UInt(number) => number.to_string(),
                 other => format!("{other:?}"),
             };
-            let message = format!("Truncated incorrect {} value: '{shown}'", variable.name);
-            self.warnings.push(Level::Warning, 1292, message);
+            let warning = Error::TruncatedWrongValue { kind: variable.name.to_owned(), value: shown };
+            self.warnings.push(Level::Warning, warning.code(), warning.to_string());
         }
         Ok(value)
     }
@@ -425,15 +421,15 @@ impl Session {
             let variable = match lookup(name) {
                 Ok(variable) => variable,
                 Err(_) => {
-                    let message = format!("Unresolved name '{name}' for SET_VAR hint");
-                    self.warnings.push(Level::Warning, 3128, message);
+                    let warning = Error::UnresolvedSetVarName { name: name.to_string() };
+                    self.warnings.push(Level::Warning, warning.code(), warning.to_string());
                     continue;
                 }
             };
             // Our own may be set so, too.
             if !HINTABLE.contains(&variable.name) && !variable.name.starts_with("rutile_") {
-                let message = format!("Variable '{}' cannot be set using SET_VAR hint.", variable.name);
-                self.warnings.push(Level::Warning, 3637, message);
+                let warning = Error::NotHintUpdatableVariable { name: variable.name.to_owned() };
+                self.warnings.push(Level::Warning, warning.code(), warning.to_string());
                 continue;
             }
             let value = match value {

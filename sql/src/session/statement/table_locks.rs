@@ -38,20 +38,17 @@ impl LockedTables {
         let (lower_database, lower_table) = (database.to_lowercase(), table.to_lowercase());
         let found = || tables.iter().filter(|own| own.database == lower_database && own.table == lower_table);
         if found().next().is_none() {
-            let message = format!("Table '{table}' was not locked with LOCK TABLES");
-            return Err(Error::Mysql { code: 1100, state: "HY000", message });
+            return Err(Error::TableNotLocked { table: table.to_string() });
         }
         if changes && !found().any(|own| own.writable) {
-            let message = format!("Table '{table}' was locked with a READ lock and can't be updated");
-            return Err(Error::Mysql { code: 1099, state: "HY000", message });
+            return Err(Error::TableNotLockedForWrite { table: table.to_string() });
         }
         Ok(())
     }
 }
 
 fn conflicting_lock() -> Error {
-    let message = "Can't execute the query because you have a conflicting read lock".into();
-    Error::Mysql { code: 1223, state: "HY000", message }
+    Error::CantUpdateWithReadlock
 }
 
 impl Session {
@@ -201,9 +198,7 @@ impl Session {
             Statement::DropIndex(drop) => vec![&drop.table],
             _ if matches!(locked.which, Which::All) => return Err(conflicting_lock()),
             _ => {
-                let message = "Can't execute the given command because you have active locked tables or an active \
-                               transaction";
-                return Err(Error::Mysql { code: 1192, state: "HY000", message: message.into() });
+                return Err(Error::LockOrActiveTransaction);
             }
         };
         for name in names {

@@ -10,7 +10,7 @@ use rutile_planner::context::StatementContext;
 
 /// TiDB's number for what cannot be a time to read at.
 fn refused(why: impl std::fmt::Display) -> Error {
-    Error::Mysql { code: 8135, state: "HY000", message: format!("invalid as of timestamp: {why}") }
+    Error::InvalidAsOfTimestamp { reason: why.to_string() }
 }
 
 impl Session {

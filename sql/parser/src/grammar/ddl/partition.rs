@@ -148,9 +148,7 @@ impl Parser<'_> {
         let start = self.tok.start;
         let subpartitions = match self.is(Tok::LParen) {
             true if wanted.method.is_some() && !wanted.has_sub => {
-                let only = "It is only possible to mix RANGE/LIST partitioning with HASH/KEY partitioning for \
-                            subpartitioning";
-                return Err(Error::Mysql { code: 1500, state: "HY000", message: only.to_owned() });
+                return Err(Error::Subpartition);
             }
             true => self.paren_list(Self::subpartition_def)?,
             false => Vec::new(),
@@ -179,8 +177,7 @@ impl Parser<'_> {
             return Ok(PartitionValues::None);
         }
         let only = |name: &str, values: &str| {
-            let message = format!("Only {name} PARTITIONING can use VALUES {values} in partition definition");
-            Err(Error::Mysql { code: 1480, state: "HY000", message })
+            Err(Error::PartitionWrongValues { method: name.to_owned(), values: values.to_owned() })
         };
         if self.eat_kws(&["LESS", "THAN"]) {
             if wanted.method.is_some_and(|method| method != PartitionMethod::Range) {

@@ -1,6 +1,6 @@
 //! User and system variables in expressions.
 
-use rutile_error::Result;
+use rutile_error::{Error, Result};
 
 use crate::ast::Expr;
 use crate::grammar::cursor::Parser;
@@ -26,7 +26,8 @@ impl Parser<'_> {
         let name = self.user_var_name(token)?;
         if self.eat(Tok::Assign) {
             let value = Box::new(self.expr()?);
-            self.warn(1287, "Setting user variables within expressions is deprecated and will be removed in a future release. Consider alternatives: 'SET variable=expression, ...', or 'SELECT expression(s) INTO variables(s)'.");
+            let warning = Error::DeprecatedUserSetExpr;
+            self.warn(warning.code(), warning.to_string());
             return Ok(Expr::Assign { var: name, value });
         }
         Ok(Expr::UserVar(name))

@@ -399,9 +399,7 @@ impl Binder<'_> {
             "name_const" if args.len() == 2 => {
                 let [name, value] = &function.args[..] else { return Err(Error::internal("two arguments")) };
                 if matches!(name, ast::Expr::Literal(ast::Literal::Null)) {
-                    let message =
-                        "The 'NAME_CONST' syntax is reserved for purposes internal to the MySQL server";
-                    return Err(Error::Mysql { code: 1382, state: "42000", message: message.to_owned() });
+                    return Err(Error::ReservedSyntax);
                 }
                 if !is_named_constant(value) || !matches!(name, ast::Expr::Literal(_)) {
                     return Err(Error::WrongArguments { to: "NAME_CONST".to_owned() });

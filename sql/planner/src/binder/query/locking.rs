@@ -55,11 +55,7 @@ pub(crate) fn lock_scans(
         return Err(denied);
     }
     match found.iter().position(|found| !found) {
-        Some(missing) => Err(Error::Mysql {
-            code: 3568,
-            state: "HY000",
-            message: format!("Unresolved table name `{}` in locking clause.", locking.of[missing].name),
-        }),
+        Some(missing) => Err(Error::UnresolvedTableLock { table: locking.of[missing].name.clone() }),
         None => Ok(()),
     }
 }

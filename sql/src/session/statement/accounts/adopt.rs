@@ -69,8 +69,11 @@ impl Session {
                     found.insert(account.name.clone(), account);
                 }
                 Err(Some(reason)) => {
-                    let message = format!("The account {} was left out: {reason}", row.account());
-                    self.note(Level::Warning, 1105, message);
+                    let warning = Error::AccountLeftOut {
+                        account: row.account().to_string(),
+                        reason: reason.to_string(),
+                    };
+                    self.note(Level::Warning, warning.code(), warning.to_string());
                 }
                 Err(None) => {}
             }

@@ -38,21 +38,18 @@ struct Named {
     unknown: Vec<String>,
 }
 
-fn mysql(code: u16, state: &'static str, message: impl Into<String>) -> Error {
-    Error::Mysql { code, state, message: message.into() }
-}
-
 /// The note about somebody whom IGNORE UNKNOWN USER passes over.
 pub(super) fn ignored(name: &AccountName) -> (u16, String) {
-    (3162, format!("Authorization ID {} does not exist.", name.user))
+    let error = Error::UserDoesNotExist { user: name.user.clone() };
+    (error.code(), error.to_string())
 }
 
 /// Errors 1141 and 1147.
 fn no_such_grant(name: &AccountName, scope: &Scope) -> Error {
-    let base = format!("There is no such grant defined for user '{}' on host '{}'", name.user, name.host);
+    let (user, host) = (name.user.clone(), name.host.clone());
     match scope {
-        Scope::Table { table, .. } => mysql(1147, "42000", format!("{base} on table '{table}'")),
-        Scope::Server | Scope::Database(_) => mysql(1141, "42000", base),
+        Scope::Table { table, .. } => Error::NonexistingTableGrant { user, host, table: table.clone() },
+        Scope::Server | Scope::Database(_) => Error::NonexistingGrant { user, host },
     }
 }
 
@@ -63,11 +60,7 @@ impl Named {
         for ast::Privilege { name, columns } in list {
             if let Some(name) = dynamic(name) {
                 if !matches!(scope, Scope::Server) {
-                    return Err(mysql(
-                        3619,
-                        "HY000",
-                        format!("Illegal privilege level specified for {name}"),
-                    ));
+                    return Err(Error::IllegalPrivilegeLevel { privilege: name.to_string() });
                 }
                 named.dynamic.push(name);
                 continue;
@@ -95,16 +88,14 @@ impl Named {
                 }),
             }
         }
-        let illegal =
-            "Illegal GRANT/REVOKE command; please consult the manual to see which privileges can be used";
         let beyond = |most: Privileges| !most.or(Privileges::GRANT).has(named.privileges);
         match scope {
             Scope::Database(_) if beyond(Privileges::OF_DATABASE) => {
                 Err(Error::WrongUsage { left: "DB GRANT".into(), right: "GLOBAL PRIVILEGES".into() })
             }
-            Scope::Table { .. } if beyond(Privileges::OF_TABLE) => Err(mysql(1144, "42000", illegal)),
+            Scope::Table { .. } if beyond(Privileges::OF_TABLE) => Err(Error::IllegalGrantForTable),
             Scope::Server | Scope::Database(_) if !named.columns.is_empty() => {
-                Err(mysql(1144, "42000", illegal))
+                Err(Error::IllegalGrantForTable)
             }
             _ => Ok(named),
         }
@@ -188,7 +179,8 @@ impl Session {
     /// MySQL advises against SUPER, and so it says here.
     fn remark_super(&self, privileges: &[ast::Privilege]) {
         if privileges.iter().any(|privilege| privilege.name == "SUPER") {
-            self.note(Level::Warning, 1287, "The SUPER privilege identifier is deprecated".to_owned());
+            let warning = Error::DeprecatedSuperPrivilege;
+            self.note(Level::Warning, warning.code(), warning.to_string());
         }
     }
 
@@ -234,9 +226,7 @@ impl Session {
         let scope = self.scope(&grant.level)?;
         let named = Named::new(&grant.privileges, &scope)?;
         if !named.unknown.is_empty() {
-            let text = "You have an error in your SQL syntax; check the manual that corresponds to your MySQL server version for \
-                        the right syntax to use";
-            return Err(mysql(1149, "42000", text));
+            return Err(Error::Syntax);
         }
         self.check_grantor(&named, &scope)?;
         if let Some((user, roles)) = &grant.as_user {
@@ -246,7 +236,7 @@ impl Session {
         let (to, by) = (self.all_named(&grant.to), self.state.access());
         let change = |accounts: &mut AccountSet| {
             for name in &to {
-                let unknown = || mysql(1410, "42000", "You are not allowed to create a user with GRANT");
+                let unknown = || Error::CantCreateUserWithGrant;
                 let account = accounts.get_mut(name).ok_or_else(unknown)?;
                 named.give(&mut account.grants, &scope, grant.with_grant_option, &by);
             }
@@ -261,8 +251,7 @@ impl Session {
     /// here, so it changes nothing, as in MySQL without `partial_revokes`.
     fn check_grant_as(&self, user: &ast::Account, roles: Option<&SetRole>, scope: &Scope) -> Result<()> {
         if !matches!(scope, Scope::Server) {
-            let text = "GRANT ... AS is currently supported only for global privileges.";
-            return Err(mysql(3835, "HY000", text));
+            return Err(Error::UnsupportedUseOfGrantAs);
         }
         let snapshot = self.instance.catalog.snapshot();
         let known = snapshot.accounts().get(&self.named(user));
@@ -272,12 +261,7 @@ impl Session {
         };
         match known.is_some_and(|account| named.iter().all(|role| account.roles.contains_key(role))) {
             true => Ok(()),
-            false => Err(mysql(
-                3836,
-                "HY000",
-                "Either some of the authorization IDs in the AS clause are invalid or the current user lacks privileges to \
-                 execute the statement.",
-            )),
+            false => Err(Error::UnknownAuthIdOrAccessDeniedForGrantAs),
         }
     }
 
@@ -293,10 +277,10 @@ impl Session {
                 let scope = self.scope(level)?;
                 let named = Named::new(&revoke.privileges, &scope)?;
                 for name in &named.unknown {
-                    let error = format!("Dynamic privilege '{name}' is not registered with the server.");
+                    let error = Error::DynamicPrivilegeNotRegistered { privilege: name.clone() };
                     match revoke.if_exists {
-                        true => self.note(Level::Warning, 3929, error),
-                        false => return Err(mysql(3929, "HY000", error)),
+                        true => self.note(Level::Warning, error.code(), error.to_string()),
+                        false => return Err(error),
                     }
                 }
                 self.check_grantor(&named, &scope)?;
@@ -342,7 +326,7 @@ impl Session {
 fn not_revoked(name: &AccountName, asked: Option<&(Named, Scope)>) -> Error {
     match asked {
         Some((named, scope)) if !(named.all && matches!(scope, Scope::Server)) => no_such_grant(name, scope),
-        _ => mysql(1269, "HY000", "Can't revoke all privileges for one or more of the requested users"),
+        _ => Error::RevokeGrants,
     }
 }
 

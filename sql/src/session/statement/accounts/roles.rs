@@ -14,24 +14,17 @@ use rutile_planner::context::Environment;
 
 /// Error 3523.
 pub(super) fn unknown(name: &AccountName) -> Error {
-    let message = format!("Unknown authorization ID {}", name.quoted());
-    Error::Mysql { code: 3523, state: "HY000", message }
+    Error::UnknownAuthId { id: name.quoted() }
 }
 
 /// Error 3628.
 pub(super) fn is_mandatory(role: &AccountName) -> Error {
-    let message = format!(
-        "The role {} is a mandatory role and can't be revoked or dropped. The restriction can be lifted by excluding the role \
-         identifier from the global variable mandatory_roles.",
-        role.quoted()
-    );
-    Error::Mysql { code: 3628, state: "HY000", message }
+    Error::MandatoryRole { role: role.quoted() }
 }
 
 /// Error 3530.
 fn not_granted(role: &AccountName, to: &AccountName) -> Error {
-    let message = format!("{} is not granted to {}", role.quoted(), to.quoted());
-    Error::Mysql { code: 3530, state: "HY000", message }
+    Error::RoleNotGranted { role: role.quoted(), user: to.quoted() }
 }
 
 impl Session {
@@ -56,7 +49,8 @@ impl Session {
         };
         self.instance.catalog.change_accounts(change).await?;
         for name in known {
-            self.note(Level::Note, 3163, format!("Authorization ID {name} already exists."));
+            let warning = Error::UserAlreadyExists { user: name.to_string() };
+            self.note(Level::Note, warning.code(), warning.to_string());
         }
         Ok(())
     }
@@ -95,12 +89,7 @@ impl Session {
                 for role in &roles {
                     if accounts.with_roles(std::slice::from_ref(role)).iter().any(|other| other.name == *name)
                     {
-                        let message = format!(
-                            "User account {} is directly or indirectly granted to the role {}. The GRANT would create a loop",
-                            name.quoted(),
-                            role.quoted()
-                        );
-                        return Err(Error::Mysql { code: 4027, state: "HY000", message });
+                        return Err(Error::RoleGrantedToItself { user: name.quoted(), role: role.quoted() });
                     }
                     let account = accounts.get_mut(name).ok_or_else(|| unknown(name))?;
                     *account.roles.entry(role.clone()).or_default() |= with_admin;
@@ -132,7 +121,8 @@ impl Session {
                 if !if_exists {
                     return Err(unknown(role));
                 }
-                notes.push((3523, unknown(role).to_string()));
+                let error = unknown(role);
+                notes.push((error.code(), error.to_string()));
             }
             for name in &from {
                 let Some(account) = accounts.get_mut(name) else {

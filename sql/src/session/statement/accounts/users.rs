@@ -35,9 +35,7 @@ pub(super) fn check_lengths(names: &[AccountName]) -> Result<()> {
         {
             if text.chars().count() > max {
                 let text: String = text.chars().take(70).collect();
-                let message =
-                    format!("String '{text}' is too long for {what} (should be no longer than {max})");
-                return Err(Error::Mysql { code: 1470, state: "HY000", message });
+                return Err(Error::WrongStringLength { text, what, max });
             }
         }
     }
@@ -103,7 +101,8 @@ impl Session {
         };
         self.instance.catalog.change_accounts(change).await?;
         for name in known {
-            self.note(Level::Note, 3163, format!("Authorization ID {name} already exists."));
+            let warning = Error::UserAlreadyExists { user: name.to_string() };
+            self.note(Level::Note, warning.code(), warning.to_string());
         }
         self.tell(generated)
     }
@@ -145,7 +144,8 @@ impl Session {
         };
         self.instance.catalog.change_accounts(change).await?;
         for name in missing {
-            self.note(Level::Note, 3162, format!("Authorization ID {name} does not exist."));
+            let warning = Error::UserDoesNotExist { user: name.to_string() };
+            self.note(Level::Note, warning.code(), warning.to_string());
         }
         self.must_change &= !(only_password && names.contains(&own));
         self.tell(generated)
@@ -191,7 +191,8 @@ impl Session {
         };
         self.instance.catalog.change_accounts(change).await?;
         for name in missing {
-            self.note(Level::Note, 3162, format!("Authorization ID {name} does not exist."));
+            let warning = Error::UserDoesNotExist { user: name.to_string() };
+            self.note(Level::Note, warning.code(), warning.to_string());
         }
         Ok(())
     }
@@ -204,13 +205,10 @@ impl Session {
         let definers: Vec<_> = definers.map(|(user, host)| AccountName::new(user, host)).collect();
         for name in names.iter().filter(|name| definers.contains(name)) {
             if self.state.access().check_server("ALLOW_NONEXISTENT_DEFINER").is_err() {
-                let message = format!(
-                    "Operation {operation} failed for {name} as it is referenced as a definer account in a view."
-                );
-                return Err(Error::Mysql { code: 4006, state: "HY000", message });
+                return Err(Error::CannotUserReferencedAsDefiner { operation, user: name.to_string() });
             }
-            let message = format!("User {name} is referenced as a definer account in a view.");
-            self.note(Level::Warning, 4005, message);
+            let warning = Error::UserReferencedAsDefiner { user: name.to_string() };
+            self.note(Level::Warning, warning.code(), warning.to_string());
         }
         Ok(())
     }
@@ -224,8 +222,7 @@ impl Session {
         let change = |accounts: &mut AccountSet| {
             for (from, to) in &pairs {
                 if accounts.iter().any(|other| other.roles.contains_key(from)) {
-                    let message = "Renaming of a role identifier is forbidden".to_owned();
-                    return Err(Error::Mysql { code: 3532, state: "HY000", message });
+                    return Err(Error::RenameRole);
                 }
                 let is_free = accounts.get(to).is_none();
                 let Some(account) = accounts.remove(from).filter(|_| is_free) else {
@@ -258,11 +255,7 @@ impl Session {
         let mut generated = None;
         let policy = self.password_policy();
         let change = |accounts: &mut AccountSet| {
-            let account = accounts.get_mut(&name).ok_or_else(|| Error::Mysql {
-                code: 1133,
-                state: "42000",
-                message: "Can't find any matching row in the user table".to_owned(),
-            })?;
+            let account = accounts.get_mut(&name).ok_or(Error::PasswordNoMatch)?;
             check_replaced(account, &option, is_own, policy)?;
             generated = apply_auth(account, &option, false, policy)?;
             Ok(())
@@ -332,22 +325,17 @@ fn only_users(alter: &CreateUser) -> CreateUser {
 
 /// `Authorization ID … does not exist.`
 fn unknown_id(name: &str) -> Error {
-    Error::Mysql { code: 3162, state: "HY000", message: format!("Authorization ID {name} does not exist.") }
+    Error::UserDoesNotExist { user: name.to_owned() }
 }
 
 /// Whether whoever changes a password has proven the present one as far as that is asked for.
 fn check_replaced(account: &Account, option: &AuthOption, is_own: bool, policy: Policy) -> Result<()> {
-    let error = |code, message: &str| Err(Error::Mysql { code, state: "HY000", message: message.to_owned() });
     let changes = option.password.is_some() || option.random_password;
     match &option.replace {
-        Some(_) if !is_own => {
-            error(3893, "Do not specify the current password while changing it for other users.")
-        }
-        Some(current) if !verify(&account.auth, current.as_bytes()) => {
-            error(3891, "Incorrect current password. Specify the correct password which has to be replaced.")
-        }
+        Some(_) if !is_own => Err(Error::CurrentPasswordNotRequired),
+        Some(current) if !verify(&account.auth, current.as_bytes()) => Err(Error::IncorrectCurrentPassword),
         None if changes && is_own && account.terms.require_current.unwrap_or(policy.require_current) => {
-            error(3892, "Current password needs to be specified in the REPLACE clause in order to change it.")
+            Err(Error::MissingCurrentPassword)
         }
         _ => Ok(()),
     }
@@ -365,9 +353,7 @@ fn apply_auth(
     }
     if option.retain_current {
         if account.auth.is_empty() {
-            let message =
-                format!("Empty password can not be retained as second password for user {}.", account.name);
-            return Err(Error::Mysql { code: 3878, state: "HY000", message });
+            return Err(Error::SecondPasswordCannotBeEmpty { user: account.name.to_string() });
         }
         account.old_auth.clone_from(&account.auth);
     }
@@ -385,8 +371,7 @@ fn apply_auth(
     }
     if let Some(hash) = &option.hash {
         if !hash.is_empty() && !is_hash(account.plugin, hash) {
-            let message = "The password hash doesn't have the expected format.".to_owned();
-            return Err(Error::Mysql { code: 1827, state: "HY000", message });
+            return Err(Error::PasswordFormat);
         }
         set_auth(account, hash.clone(), policy);
     }
@@ -398,13 +383,9 @@ fn check_past(account: &Account, password: &str) -> Result<()> {
     let is_known = |past: &PastPassword| verify(&past.auth, password.as_bytes());
     match account.terms.past.iter().any(is_known) {
         false => Ok(()),
-        true => Err(Error::Mysql {
-            code: 3638,
-            state: "HY000",
-            message: format!(
-                "Cannot use these credentials for '{}@{}' because they contradict the password history policy",
-                account.name.user, account.name.host
-            ),
+        true => Err(Error::CredentialsContradictToHistory {
+            user: account.name.user.clone(),
+            host: account.name.host.clone(),
         }),
     }
 }
@@ -471,8 +452,7 @@ fn changed_terms(mut terms: Terms, statement: &CreateUser) -> Result<Terms> {
     }
     if let Some(text) = &statement.attribute {
         let Ok(serde_json::Value::Object(new)) = serde_json::from_str(text) else {
-            let message = "The user attribute must be a valid JSON object".to_owned();
-            return Err(Error::Mysql { code: 3982, state: "HY000", message });
+            return Err(Error::InvalidUserAttributeJson);
         };
         let attribute = terms.attribute.get_or_insert_default();
         attribute.extend(new);
