@@ -1,161 +1,161 @@
-//! The rules of the house that a program can check.
+//! Checks of the workspace's structure: crate layers, import cycles and unified dependency features.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Floors inside each crate: a module imports only modules on its own floor or below.
-const FLOORS: &[(&str, &[(&str, u8)])] = &[
-    ("kv/src", &[("server", 6), ("txn", 5), ("raw", 5), ("mvcc", 4), ("raftstore", 3), ("engine", 1)]),
-    (
-        "sql/src",
-        &[
-            ("server", 10),
-            ("session", 9),
-            ("show", 8),
-            ("binder", 7),
-            ("optimizer", 6),
-            ("executor", 5),
-            ("ddl", 8),
-            ("backup", 8),
-            ("plan", 4),
-            ("bulk", 4),
-            ("statistics", 3),
-            ("table", 3),
-            ("catalog", 3),
-            ("privilege", 2),
-            ("monitor", 2),
-            ("parser", 1),
-        ],
-    ),
-    (
-        "pd/src",
-        &[
-            ("server", 5),
-            ("schedule", 4),
-            ("cluster", 3),
-            ("tso", 2),
-            ("id_alloc", 2),
-            ("gc_safe_point", 2),
-            ("lease", 2),
-            ("members", 2),
-            ("replicated", 1),
-        ],
-    ),
-    ("kv/client/src", &[("txn", 4), ("raw", 4), ("sender", 3), ("region_cache", 3), ("transport", 1)]),
-    ("sql/expr/src", &[("func", 3), ("types", 1)]),
+/// The product's crates and the workspace crates that each may depend on.
+const LAYERS: &[(&str, &str)] = &[
+    ("proto", ""),
+    ("net", "proto"),
+    ("pd", "net proto"),
+    ("kv", "expr net proto"),
+    ("kv/client", "net proto"),
+    ("sql/expr", "proto"),
+    ("sql/error", "client expr"),
+    ("sql/parser", "error expr"),
+    ("sql/monitor", "expr net parser"),
+    ("sql/catalog", "client error expr net parser proto"),
+    ("sql/planner", "catalog client error expr monitor parser"),
+    ("sql/executor", "catalog client error expr monitor parser planner proto"),
+    ("sql", "catalog client error executor expr monitor net parser planner proto"),
+    ("console", "catalog client error monitor net planner proto sql"),
+    ("rutile", "catalog client console error expr kv monitor net parser pd proto sql"),
 ];
 
-/// Crates may depend only on those listed.
-const CRATES: &[(&str, &[&str])] = &[
-    ("proto", &[]),
-    ("sql/expr", &["proto"]),
-    ("net", &["proto"]),
-    ("kv/client", &["net", "proto"]),
-    ("pd", &["net", "proto"]),
-    ("kv", &["expr", "net", "proto"]),
-    ("sql", &["client", "expr", "net", "proto"]),
-    ("console", &["client", "net", "proto", "sql"]),
-];
+/// Maps each top-level module of a crate to the top-level modules that it refers to.
+type ImportGraph = BTreeMap<String, BTreeSet<String>>;
 
 fn root() -> PathBuf {
-    Path::new(&std::env::var("CARGO_MANIFEST_DIR").expect("run by cargo"))
-        .parent()
-        .expect("workspace root")
-        .to_path_buf()
+    let manifest_dir = PathBuf::from(std::env::var("CARGO_MANIFEST_DIR").expect("run by cargo"));
+    manifest_dir.parent().expect("workspace root").to_path_buf()
 }
 
-fn rust_files(dir: &Path, out: &mut Vec<PathBuf>) {
-    let Ok(entries) = fs::read_dir(dir) else { return };
-    for entry in entries.flatten() {
-        let path = entry.path();
-        if path.is_dir() {
-            rust_files(&path, out);
-        } else if path.extension().is_some_and(|e| e == "rs") {
-            out.push(path);
+fn rust_files(dir: &Path) -> Vec<PathBuf> {
+    let paths = fs::read_dir(dir).expect("source directory").map(|entry| entry.expect("entry").path());
+    let files = paths.flat_map(|path| if path.is_dir() { rust_files(&path) } else { vec![path] });
+    files.filter(|path| path.extension().is_some_and(|extension| extension == "rs")).collect()
+}
+
+/// Returns the keys of one table of a manifest.
+fn manifest_keys(dir: &str, table: &str) -> Vec<String> {
+    let manifest = fs::read_to_string(root().join(dir).join("Cargo.toml")).expect("manifest");
+    let lines = manifest.lines().skip_while(|line| *line != format!("[{table}]")).skip(1);
+    let entries = lines.take_while(|line| !line.starts_with('[')).filter(|line| !line.starts_with('#'));
+    entries.filter_map(|line| Some(line.split_once(" = ")?.0.to_owned())).collect()
+}
+
+/// Returns the path segment after each occurrence of `prefix` outside comments, with braces expanded.
+fn segments_after(prefix: &str, source: &str) -> Vec<String> {
+    let code = source.lines().filter(|line| !line.trim_start().starts_with("//")).collect::<String>();
+    let identifier =
+        |text: &str| text.trim_start().chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect();
+    let mut segments = vec![];
+    for path in code.split(prefix).skip(1) {
+        if !path.starts_with('{') {
+            segments.push(identifier(path));
+            continue;
         }
-    }
-}
-
-/// Splits `a::{b, c}, d` at the commas outside braces.
-fn split_top(list: &str) -> Vec<String> {
-    let (mut items, mut item, mut depth) = (vec![], String::new(), 0);
-    for c in list.chars() {
-        match c {
-            '{' => depth += 1,
-            '}' => depth -= 1,
-            ',' if depth == 0 => {
-                items.push(std::mem::take(&mut item));
-                continue;
-            }
-            _ => {}
-        }
-        item.push(c);
-    }
-    items.push(item);
-    items
-}
-
-/// The first path segment after `crate::` of each import in a file, braces expanded.
-fn crate_imports(text: &str) -> Vec<String> {
-    let head =
-        |s: String| -> String { s.trim().chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect() };
-    let mut found = vec![];
-    for (at, pattern) in text.match_indices("use crate::") {
-        let statement = text[at + pattern.len()..].split(';').next().unwrap_or("");
-        match statement.strip_prefix('{') {
-            Some(inner) => found.extend(split_top(inner)),
-            None => found.push(statement.to_string()),
-        }
-    }
-    found.into_iter().map(head).filter(|s| !s.is_empty()).collect()
-}
-
-#[test]
-fn imports_point_downward_inside_crates() {
-    let mut wrong = vec![];
-    for (src, floors) in FLOORS {
-        let floors: HashMap<&str, u8> = floors.iter().copied().collect();
-        let base = root().join(src);
-        let mut files = vec![];
-        rust_files(&base, &mut files);
-        for file in files {
-            let relative = file.strip_prefix(&base).expect("below src");
-            let first = relative.components().next().and_then(|c| c.as_os_str().to_str()).unwrap_or("");
-            let module = first.trim_end_matches(".rs");
-            let Some(own) = floors.get(module) else { continue };
-            let text = fs::read_to_string(&file).expect("readable source");
-            for import in crate_imports(&text) {
-                if floors.get(import.as_str()).is_some_and(|other| other > own) {
-                    wrong.push(format!(
-                        "{src}/{}: {module} (floor {own}) imports {import}",
-                        relative.display()
-                    ));
-                }
+        let mut depth = 0;
+        for (offset, c) in path.char_indices() {
+            depth += i32::from(c == '{') - i32::from(c == '}');
+            match (depth, c) {
+                (0, _) => break,
+                (1, '{' | ',') => segments.push(identifier(&path[offset + 1..])),
+                _ => {}
             }
         }
     }
-    assert!(wrong.is_empty(), "imports that point upward:\n{}", wrong.join("\n"));
+    segments
+}
+
+fn import_graph(src: &Path) -> ImportGraph {
+    // An item that lib.rs re-exports belongs to the module that it comes from.
+    let lib = fs::read_to_string(src.join("lib.rs")).expect("lib.rs");
+    let mut reexports = BTreeMap::new();
+    for statement in lib.split("\npub use ").skip(1).filter_map(|text| text.split(';').next()) {
+        let words = statement.split(|c: char| !c.is_alphanumeric() && c != '_');
+        let mut words = words.filter(|word| !["", "self", "crate"].contains(word));
+        let module = words.next().expect("a path");
+        reexports.extend(words.map(|word| (word, module)));
+    }
+    let mut graph = ImportGraph::new();
+    for file in rust_files(src) {
+        let relative = file.strip_prefix(src).expect("below src");
+        let module = relative.iter().next().and_then(|name| name.to_str()).expect("a file name");
+        let module = module.trim_end_matches(".rs");
+        let source = fs::read_to_string(&file).expect("readable source");
+        let depth = relative.iter().count() - usize::from(relative.ends_with("mod.rs"));
+        let mut names = segments_after("crate::", &source);
+        names.extend(segments_after(&format!("use {}", "super::".repeat(depth)), &source));
+        let is_module = |name: &str| src.join(name).is_dir() || src.join(format!("{name}.rs")).is_file();
+        let targets = names.iter().filter(|name| !name.is_empty()).filter_map(|name| {
+            if is_module(name) { Some(name.as_str()) } else { reexports.get(name.as_str()).copied() }
+        });
+        let targets = targets.filter(|target| *target != module).map(str::to_owned);
+        graph.entry(module.to_owned()).or_default().extend(targets);
+    }
+    graph
+}
+
+/// Returns the part of the graph that lies on cycles or between them; empty if the graph is acyclic.
+fn cycles(mut graph: ImportGraph) -> ImportGraph {
+    loop {
+        let before = graph.clone();
+        graph.retain(|module, targets| {
+            targets.retain(|target| before.contains_key(target));
+            !targets.is_empty() && before.values().any(|targets| targets.contains(module))
+        });
+        if graph == before {
+            return graph;
+        }
+    }
 }
 
 #[test]
-fn crates_depend_only_on_crates_below_them() {
-    let mut wrong = vec![];
-    for (dir, allowed) in CRATES {
-        let manifest = fs::read_to_string(root().join(dir).join("Cargo.toml")).expect("manifest");
-        let dependencies = manifest.split("[dev-dependencies]").next().unwrap_or("");
-        for line in dependencies.lines().filter(|l| l.starts_with("rutile-")) {
-            let name = line["rutile-".len()..].split([' ', '.', '=']).next().unwrap_or("");
-            if !allowed.contains(&name) {
-                wrong.push(format!("{dir} depends on rutile-{name}"));
+fn top_level_modules_have_no_import_cycles() {
+    let found = LAYERS.iter().map(|(dir, _)| (dir, cycles(import_graph(&root().join(dir).join("src")))));
+    let found: Vec<_> = found.filter(|(_, cycles)| !cycles.is_empty()).collect();
+    assert!(found.is_empty(), "import cycles: {found:?}");
+}
+
+#[test]
+fn crates_depend_only_on_lower_layers() {
+    let mut violations = vec![];
+    for (dir, allowed) in LAYERS {
+        for key in manifest_keys(dir, "dependencies") {
+            if key.strip_prefix("rutile-").is_some_and(|name| !allowed.split(' ').any(|own| own == name)) {
+                violations.push(format!("{dir} depends on {key}"));
             }
         }
     }
-    assert!(wrong.is_empty(), "crates that look upward:\n{}", wrong.join("\n"));
+    assert!(violations.is_empty(), "{violations:?}");
 }
 
 #[test]
-fn the_import_reader_sees_braces() {
-    let text = "use crate::{a::{b, c}, d, e::f};\nuse crate::g;\n";
-    assert_eq!(crate_imports(text), ["a", "d", "e", "g"]);
+fn workspace_hack_unifies_every_dependency() {
+    let mut unified = manifest_keys("workspace-hack", "dependencies");
+    unified.extend(manifest_keys("workspace-hack", "build-dependencies"));
+    let mut missing = manifest_keys(".", "workspace.dependencies");
+    missing.retain(|name| !name.starts_with("rutile") && name != "workspace-hack" && !unified.contains(name));
+    assert!(missing.is_empty(), "add to workspace-hack/Cargo.toml: {missing:?}");
+    for (dir, _) in LAYERS {
+        let dev_dependencies = manifest_keys(dir, "dev-dependencies");
+        assert!(dev_dependencies.contains(&"workspace-hack".into()), "{dir} lacks workspace-hack");
+    }
+}
+
+#[test]
+fn import_reader_expands_braces_and_skips_comments() {
+    let source = "use crate::{a::{b, c}, d, e::f};\n// crate::x\nlet y = crate::g::h();\n";
+    assert_eq!(segments_after("crate::", source), ["a", "d", "e", "g"]);
+}
+
+#[test]
+fn cycle_detector_reports_only_cycles() {
+    let graph = |edges: &[(&str, &str)]| -> ImportGraph {
+        edges.iter().map(|(from, to)| (from.to_string(), BTreeSet::from([to.to_string()]))).collect()
+    };
+    assert_eq!(cycles(graph(&[("a", "b"), ("b", "c")])), graph(&[]));
+    assert_eq!(cycles(graph(&[("a", "b"), ("b", "c"), ("c", "b")])), graph(&[("b", "c"), ("c", "b")]));
 }
