@@ -16,7 +16,8 @@ use rutile_proto::{codec, key, kvrpcpb};
 use crate::engine::{Cf, Engine, SstOptions, SstWriter};
 use crate::mvcc::SHORT_VALUE_LEN_MAX;
 use crate::mvcc::write::encode_put;
-use crate::raftstore::{RaftStore, RegionResult, ingest};
+use crate::raftstore::storage::ingest;
+use crate::raftstore::{RaftStore, RegionResult};
 
 /// Makes names of unfinished files unique.
 static NEXT: AtomicU64 = AtomicU64::new(0);

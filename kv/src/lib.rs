@@ -13,6 +13,8 @@ pub mod pd_client;
 pub mod raftstore;
 pub mod raw;
 pub mod server;
+#[cfg(test)]
+mod sim;
 pub mod txn;
 
 pub use config::Config;

@@ -18,7 +18,7 @@ use super::pool::{Full, Pool};
 use super::source::{Error, Input, Range};
 use crate::mvcc::ReadOptions;
 use crate::raftstore::RegionSnapshot;
-use crate::txn::replica_read::ReadScope;
+use crate::txn::read::replica::ReadScope;
 use crate::txn::scheduler::key_not_in_region;
 use crate::txn::{self, Scheduler};
 

@@ -9,7 +9,7 @@ use super::lock::Lock;
 use super::write::{WriteRef, WriteType};
 use super::{LockEffect, ReadOptions, Result, STEPS_BEFORE_SEEK_MAX, blocked, lock_effect};
 use crate::engine::{Cf, IterOptions};
-use crate::raftstore::journal::Journal;
+use crate::raftstore::Journal;
 use crate::raftstore::{RegionIterator, RegionSnapshot};
 
 /// The first `limit` keys (request form) of `[lower, upper)` (PD form) with a value or a removal committed after `since` and not after

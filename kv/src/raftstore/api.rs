@@ -8,7 +8,7 @@ use rutile_proto::ids::Timestamp;
 use rutile_proto::{errorpb, kvrpcpb, metapb};
 
 use super::RegionSnapshot;
-use super::region_snapshot::Flow;
+use super::region::snapshot::Flow;
 use crate::engine::Cf;
 
 /// A result, or the region error that the client gets.

@@ -14,11 +14,11 @@ use tokio::sync::mpsc::UnboundedSender;
 use super::api::{RegionEvent, RegionObserver};
 use super::apply::{ApplyMsg, Backlog};
 use super::clock::Clock;
-use super::ingest::IngestedFiles;
 use super::keys;
 use super::messages::{PdEvent, RegionTask, StoreMsg};
 use super::registry::Registry;
-use super::snapshot::{self, SnapshotSource};
+use super::storage::ingest::IngestedFiles;
+use super::storage::snapshot::{self, SnapshotSource};
 use crate::config::RaftConfig;
 use crate::engine::{Cf, Engine, RaftLog, WeakEngine};
 

@@ -7,7 +7,7 @@ use raft::eraftpb::{ConfChangeType, ConfChangeV2, Message};
 use rutile_proto::raft_serverpb::{MergeState, RaftMessage, RaftSnapshotData};
 use rutile_proto::{errorpb, metapb};
 
-use super::api::RegionResult;
+use super::api::{RegionResult, WriteCallback};
 use super::command::CommitMergeCommand;
 use crate::engine::{EngineSnapshot, GarbageRule};
 
@@ -16,6 +16,22 @@ pub(crate) type AdminCallback = Box<dyn FnOnce(RegionResult<Vec<metapb::Region>>
 
 /// Called when the peer may be read: leadership confirmed and everything up to then applied.
 pub(crate) type ReadCallback = Box<dyn FnOnce(Result<(), errorpb::Error>) + Send>;
+
+/// Who waits for a proposal.
+pub(crate) enum Callback {
+    Write(WriteCallback),
+    Admin(AdminCallback),
+    Ingest(WriteCallback),
+}
+
+impl Callback {
+    pub(crate) fn fail(self, error: rutile_proto::errorpb::Error) {
+        match self {
+            Callback::Write(callback) | Callback::Ingest(callback) => callback(Err(error)),
+            Callback::Admin(callback) => callback(Err(error)),
+        }
+    }
+}
 
 /// To a store thread.
 pub(crate) enum StoreMsg {
@@ -26,7 +42,7 @@ pub(crate) enum StoreMsg {
         region_id: u64,
         term: u64,
         data: Vec<u8>,
-        callback: super::apply::Callback,
+        callback: Callback,
     },
     /// Confirm the leadership.
     ReadIndex {

@@ -11,7 +11,7 @@ macro_rules! edge {
     ($name:literal) => {
         fail::fail_point!($name);
         #[cfg(test)]
-        $crate::raftstore::sim::edge($name);
+        $crate::raftstore::sim_hooks::edge($name);
     };
 }
 
@@ -19,7 +19,7 @@ macro_rules! edge {
 #[cfg(test)]
 macro_rules! planted {
     ($bug:ident) => {
-        $crate::raftstore::sim::is_planted($crate::raftstore::sim::Bug::$bug)
+        $crate::raftstore::sim_hooks::is_planted($crate::raftstore::sim_hooks::Bug::$bug)
     };
 }
 #[cfg(not(test))]
@@ -29,41 +29,34 @@ macro_rules! planted {
     };
 }
 
-mod api;
-mod apply;
-pub mod bootstrap;
-mod changed;
-mod clock;
+mod admin;
+pub(crate) mod api;
+pub(crate) mod apply;
+pub(crate) mod clock;
 mod command;
-mod context;
-pub(crate) mod ingest;
-pub mod journal;
+pub(crate) mod context;
 pub(crate) mod keys;
-mod load;
-mod messages;
+pub(crate) mod messages;
 mod peer;
-mod peer_storage;
-pub mod recover;
+pub(crate) mod region;
 pub mod region_error;
-mod region_snapshot;
-mod region_worker;
 mod registry;
 #[cfg(test)]
-mod sim;
-mod snapshot;
-mod split;
-mod store;
+pub(crate) mod sim_hooks;
+pub(crate) mod storage;
+pub(crate) mod store;
 mod store_loop;
-mod worker;
+pub(crate) mod worker;
 
+pub use admin::split::split_bound;
 pub use api::{
     LockWatch, Modify, PeerState, RaftKv, RecordWatch, RegionEvent, RegionObserver, RegionResult,
     WriteCallback, WriteData,
 };
-pub use changed::{Changed, Notes};
 pub use context::{NoTransport, RaftRouter, Transport};
-pub use peer_storage::FIRST_TERM;
-pub use region_snapshot::{Flow, RegionIterator, RegionSnapshot};
-pub use snapshot::{Chunks, SnapshotSource};
-pub use split::split_bound;
-pub use store::{RaftStore, StoreOptions};
+pub use region::changed_key_index::Journal;
+pub use region::dirty_keys::{Changed, Notes};
+pub use region::snapshot::{Flow, RegionIterator, RegionSnapshot};
+pub use storage::peer_storage::FIRST_TERM;
+pub use storage::snapshot::{Chunks, SnapshotSource};
+pub use store::{RaftStore, StoreOptions, bootstrap, recover};

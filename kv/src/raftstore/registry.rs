@@ -16,10 +16,10 @@ use parking_lot::{Mutex, RwLock};
 use rutile_proto::{errorpb, key, kvrpcpb, metapb};
 
 use super::api::{LockWatch, RecordWatch, RegionResult};
-use super::changed::Changed;
 use super::clock::Clock;
+use super::region::dirty_keys::Changed;
+use super::region::snapshot::Flow;
 use super::region_error;
-use super::region_snapshot::Flow;
 
 /// A lease that holds as long as the leadership: no other peer can vote.
 const FOREVER: u64 = u64::MAX;

@@ -11,8 +11,8 @@ use super::encoding::{RawApi, RawValue};
 use super::{Error, Result};
 use crate::engine::{Cf, IterOptions};
 use crate::raftstore::{Modify, RaftKv, RegionSnapshot, WriteData};
-use crate::txn::detached::Detached;
-use crate::txn::latch::{LatchGuard, Latches};
+use crate::txn::lock_manager::latch::{LatchGuard, Latches};
+use crate::txn::scheduler::detached::Detached;
 
 /// Scans of more pairs than this leave the async threads.
 const INLINE_SCAN_LIMIT: usize = 512;

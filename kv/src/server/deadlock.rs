@@ -32,8 +32,8 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::metrics;
 use crate::pd_client::PdClient;
 use crate::raftstore::RaftKv;
-use crate::txn::deadlock::{Edge, WaitForGraph, key_hash};
-use crate::txn::lock_wait::LockWait;
+use crate::txn::lock_manager::deadlock::{Edge, WaitForGraph, key_hash};
+use crate::txn::lock_manager::lock_wait::LockWait;
 
 /// Waits that began or ended and were not told yet.
 const QUEUE_MAX: usize = 16_384;

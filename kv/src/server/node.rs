@@ -38,7 +38,8 @@ use crate::copr::files::Files;
 use crate::engine::{self, Engine, RaftLog};
 use crate::import::Importer;
 use crate::pd_client::{self, PdClient};
-use crate::raftstore::{RaftKv, RaftStore, StoreOptions, bootstrap, recover};
+use crate::raftstore::store::{bootstrap, recover};
+use crate::raftstore::{RaftKv, RaftStore, StoreOptions};
 use crate::txn::gc::{GcWorker, garbage_rule};
 
 /// How long open requests may take to end when the store stops.
@@ -118,7 +119,7 @@ impl Disk {
     }
 }
 
-/// Lets the stopped store in a directory go on without all others but `survivors`: see [`crate::raftstore::recover`].
+/// Lets the stopped store in a directory go on without all others but `survivors`: see [`crate::raftstore::store::recover`].
 pub async fn recover(config: &Config, survivors: &[u64]) -> Result<recover::Recovered, Error> {
     let Disk { lock: _lock, raft_log, engine } = Disk::open(config)?;
     let recovered = recover::recover(&config.raft, &engine, &raft_log, survivors).await?;

@@ -13,7 +13,7 @@ use tonic::transport::Channel;
 use tonic::{Response, Status};
 
 use crate::pd_client::PdClient;
-use crate::txn::other_stores::OtherStores;
+use crate::txn::scheduler::other_stores::OtherStores;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const KEEP_ALIVE: Duration = Duration::from_secs(5);

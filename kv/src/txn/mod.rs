@@ -5,23 +5,17 @@
 //!
 //! Lock order: latches (ascending slots), then short mutexes of [`memory_locks`], [`concurrency`] or [`lock_wait`],
 //! never two of those together, none of them held across an await.
+//!
+//! [`memory_locks`]: lock_manager::memory_locks
+//! [`concurrency`]: lock_manager::concurrency
+//! [`lock_wait`]: lock_manager::lock_wait
 
 pub mod actions;
 pub mod commands;
-pub mod concurrency;
-pub mod deadlock;
-pub(crate) mod detached;
 pub mod error;
 pub mod gc;
-pub mod known_reads;
-pub mod latch;
-pub mod lock_wait;
-pub mod memory_locks;
-pub mod other_stores;
-pub mod pd_clock;
-pub mod reader;
-pub mod replica_read;
-pub mod resolved_ts;
+pub mod lock_manager;
+pub mod read;
 pub mod scheduler;
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use crate::support::nodes::{Nodes, lock_request};
 use rutile_kv::config::Span;
 use rutile_kv::metrics;
-use rutile_kv::txn::deadlock::key_hash;
+use rutile_kv::txn::lock_manager::deadlock::key_hash;
 use rutile_proto::deadlock::DeadlockRequest;
 use rutile_proto::deadlock::deadlock_client::DeadlockClient;
 use rutile_proto::ids::Timestamp;

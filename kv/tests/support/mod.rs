@@ -18,9 +18,8 @@ use parking_lot::Mutex;
 use rutile_kv::config::Config;
 use rutile_kv::engine::{Cf, Engine, RaftLog};
 use rutile_kv::pd_client::{Error, PdClient, Result};
-use rutile_kv::raftstore::{
-    Modify, NoTransport, RaftKv, RaftStore, StoreOptions, Transport, WriteData, bootstrap,
-};
+use rutile_kv::raftstore::store::bootstrap;
+use rutile_kv::raftstore::{Modify, NoTransport, RaftKv, RaftStore, StoreOptions, Transport, WriteData};
 use rutile_proto::ids::{ClusterId, Timestamp};
 use rutile_proto::{kvrpcpb, metapb, pdpb};
 use tokio::sync::mpsc;

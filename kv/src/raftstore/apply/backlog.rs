@@ -24,7 +24,7 @@ impl Backlog {
         self.add_bytes(entries.iter().map(|entry| entry.data.len() + entry.context.len()).sum())
     }
 
-    pub(in crate::raftstore) fn add_bytes(&self, bytes: usize) -> Queued {
+    pub(crate) fn add_bytes(&self, bytes: usize) -> Queued {
         self.0.fetch_add(bytes, Ordering::Relaxed);
         Queued { backlog: self.clone(), bytes }
     }

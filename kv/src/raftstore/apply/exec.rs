@@ -7,11 +7,12 @@ use raft::eraftpb::{Entry, EntryType};
 use rutile_proto::raft_serverpb::{PeerState, RaftApplyState, RegionLocalState};
 use rutile_proto::{key, metapb};
 
-use super::{Applier, Callback, Delegate};
+use super::{Applier, Delegate};
 use crate::engine::{Cf, Error};
 use crate::raftstore::command::{self, Change, Changes, Command, Malformed, SplitCommand};
+use crate::raftstore::messages::Callback;
 use crate::raftstore::messages::ExecResult;
-use crate::raftstore::peer_storage::{INIT_LOG_INDEX, INIT_LOG_TERM};
+use crate::raftstore::storage::peer_storage::{INIT_LOG_INDEX, INIT_LOG_TERM};
 use crate::raftstore::{keys, region_error};
 
 impl Applier {

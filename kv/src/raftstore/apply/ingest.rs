@@ -5,12 +5,13 @@ use raft::eraftpb::Entry;
 use rutile_proto::import_sstpb::SstMeta;
 use rutile_proto::raft_serverpb::IngestCommand;
 
-use super::{Applier, Callback, Delegate};
+use super::{Applier, Delegate};
 use crate::engine::{Error, Result};
 use crate::metrics;
 use crate::raftstore::command::{self, Command};
-use crate::raftstore::ingest::{self, Ingested};
+use crate::raftstore::messages::Callback;
 use crate::raftstore::messages::StoreMsg;
+use crate::raftstore::storage::ingest::{self, Ingested};
 
 impl Applier {
     /// Whether this store has the files of an entry. What was applied before is written then: files go beneath whatever is written later.

@@ -10,9 +10,10 @@ use raft::eraftpb::{ConfChangeType, ConfChangeV2, Entry};
 use rutile_proto::metapb::{self, PeerRole};
 use rutile_proto::raft_serverpb::{PeerState, RegionLocalState};
 
-use super::{Applier, Callback, Delegate};
+use super::{Applier, Delegate};
 use crate::engine::Cf;
 use crate::raftstore::command::{Malformed, MembersCommand};
+use crate::raftstore::messages::Callback;
 use crate::raftstore::messages::ExecResult;
 use crate::raftstore::{keys, region_error};
 

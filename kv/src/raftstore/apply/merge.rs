@@ -11,10 +11,11 @@ use raft::eraftpb::Entry;
 use rutile_proto::metapb;
 use rutile_proto::raft_serverpb::{MergeState, PeerState, RaftApplyState, RegionLocalState};
 
-use super::{Applier, ApplyTask, Callback, Delegate};
+use super::{Applier, ApplyTask, Delegate};
 use crate::engine::{Cf, Error};
 use crate::metrics;
 use crate::raftstore::command::{self, Command, CommitMergeCommand, PrepareMergeCommand};
+use crate::raftstore::messages::Callback;
 use crate::raftstore::messages::{AdminCallback, ExecResult, StoreMsg};
 use crate::raftstore::{keys, region_error};
 

@@ -8,7 +8,7 @@ mod backlog;
 mod exec;
 pub(super) mod ingest;
 mod locks;
-pub(super) mod members;
+pub(crate) mod members;
 pub(super) mod merge;
 mod records;
 
@@ -29,31 +29,15 @@ pub(crate) use self::backlog::{Backlog, Queued};
 use self::locks::LockChanges;
 use self::records::RecordChanges;
 use super::api::WriteCallback;
-use super::ingest::IngestedFiles;
-use super::messages::{AdminCallback, ClearTask, ExecResult, HashTask, RegionTask, SnapshotTask, StoreMsg};
+use super::messages::{Callback, ClearTask, ExecResult, HashTask, RegionTask, SnapshotTask, StoreMsg};
 use super::registry::RegionHandle;
+use super::storage::ingest::IngestedFiles;
 use super::{command, keys, region_error};
 use crate::engine::{Cf, Engine, GarbageRule, WriteBatch};
 use crate::metrics;
 
 /// A batch is written when it is this large, even if more is waiting.
 const BATCH_SIZE_BYTES_MAX: usize = 4 << 20;
-
-/// Who waits for a proposal.
-pub(crate) enum Callback {
-    Write(WriteCallback),
-    Admin(AdminCallback),
-    Ingest(WriteCallback),
-}
-
-impl Callback {
-    pub(crate) fn fail(self, error: rutile_proto::errorpb::Error) {
-        match self {
-            Callback::Write(callback) | Callback::Ingest(callback) => callback(Err(error)),
-            Callback::Admin(callback) => callback(Err(error)),
-        }
-    }
-}
 
 /// Committed entries of one region, with who waits for which of them (in index order).
 pub(crate) struct ApplyTask {
@@ -285,7 +269,7 @@ impl Applier {
             let callback =
                 callbacks.next_if(|(index, _)| *index == entry.index).map(|(_, callback)| callback);
             #[cfg(test)]
-            super::sim::on_apply(region_id, &entry);
+            super::sim_hooks::on_apply(region_id, &entry);
             self.exec(&mut ready, &entry, callback);
             (ready.applied_index, ready.applied_term) = (entry.index, entry.term);
             if !ready.dirty {

@@ -8,12 +8,12 @@ use rutile_proto::metapb::{self, PeerRole};
 
 use super::{Peer, Proposal};
 use crate::raftstore::api::RegionEvent;
-use crate::raftstore::apply::Callback;
 use crate::raftstore::apply::members::change_members;
 use crate::raftstore::command::MembersCommand;
 use crate::raftstore::context::StoreContext;
 use crate::raftstore::messages::AdminCallback;
-use crate::raftstore::peer_storage::conf_state;
+use crate::raftstore::messages::Callback;
+use crate::raftstore::region::conf_state;
 use crate::raftstore::region_error;
 
 impl Peer {

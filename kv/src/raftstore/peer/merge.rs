@@ -11,11 +11,12 @@ use rutile_proto::metapb;
 use rutile_proto::raft_serverpb::{MergeState, PeerState};
 
 use super::Peer;
+use crate::raftstore::apply::ApplyMsg;
 use crate::raftstore::apply::members::is_joint;
 use crate::raftstore::apply::merge::merge_regions;
-use crate::raftstore::apply::{ApplyMsg, Callback};
 use crate::raftstore::command::{self, CommitMergeCommand, PrepareMergeCommand};
 use crate::raftstore::context::StoreContext;
+use crate::raftstore::messages::Callback;
 use crate::raftstore::messages::{AdminCallback, StoreMsg};
 use crate::raftstore::region_error;
 

@@ -7,7 +7,7 @@ use raft::{INVALID_ID, SnapshotStatus};
 use rutile_proto::metapb;
 use rutile_proto::raft_serverpb::{ExtraMessageType, RaftMessage};
 
-use super::{Peer, sound};
+use super::{Peer, validate};
 use crate::raftstore::context::StoreContext;
 use crate::raftstore::messages::PdEvent;
 use crate::raftstore::registry::Followers;
@@ -68,7 +68,8 @@ impl Peer {
         if !matches!(message.get_msg_type(), MessageType::MsgHeartbeat | MessageType::MsgHeartbeatResponse) {
             self.wake();
         }
-        if let Some(fault) = sound::fault(&message, self.raft.raft.term, self.raft.raft.raft_log.last_index())
+        if let Some(fault) =
+            validate::fault(&message, self.raft.raft.term, self.raft.raft.raft_log.last_index())
         {
             let region_id = self.region.id;
             tracing::warn!(

@@ -1,17 +1,17 @@
 //! One replica of a region, on its store thread.
 
 mod consistency;
+mod hibernate;
 mod members;
 mod merge;
 mod message;
 mod propose;
 mod read;
 mod ready;
-mod rest;
-mod sleep;
 mod snapshot;
-mod sound;
 mod split;
+mod unloaded;
+mod validate;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -22,18 +22,19 @@ use rutile_proto::{errorpb, metapb};
 
 use self::read::Reads;
 use super::api::RegionEvent;
-use super::apply::{ApplyMsg, Callback};
+use super::apply::ApplyMsg;
 use super::context::StoreContext;
-use super::peer_storage::PeerStorage;
+use super::messages::Callback;
 use super::region_error;
 use super::registry::{Published, RegionHandle};
+use super::storage::peer_storage::PeerStorage;
 use crate::config::RaftConfig;
 use crate::engine::{Error, Result};
 use crate::metrics;
 
 pub(crate) use self::message::{is_initial, wrap};
 pub(crate) use self::ready::{PendingReady, Unwritten};
-pub(crate) use self::rest::Resting;
+pub(crate) use self::unloaded::Resting;
 
 /// Entries in one message to a follower; more only if the first one is larger.
 const APPEND_SIZE_BYTES_MAX: usize = 1 << 20;
@@ -98,7 +99,7 @@ pub(crate) struct Peer {
     leaderless_since: Option<Duration>,
     /// For election timeouts.
     luck: Luck,
-    sleep: sleep::Sleep,
+    sleep: hibernate::Sleep,
     checksums: consistency::Checksums,
     /// Waits to be merged into another region.
     merge: Option<merge::Merge>,
@@ -192,7 +193,7 @@ impl Peer {
             applied_by: Vec::new(),
             lease_after: None,
             leaderless_since: None,
-            sleep: sleep::Sleep::default(),
+            sleep: hibernate::Sleep::default(),
             checksums: consistency::Checksums::default(),
             merge: None,
             splits: 0,
@@ -378,5 +379,15 @@ impl Peer {
     pub(crate) fn lease(config: &RaftConfig) -> Duration {
         // Followers wait an election timeout before they vote; its first tick may come at once, and clocks may drift apart.
         config.tick.0 * (config.election_ticks as u32 - 2)
+    }
+
+    /// Its term.
+    pub(crate) fn term(&self) -> u64 {
+        self.raft.raft.term
+    }
+
+    /// Whether this peer leads.
+    pub(crate) fn is_leader(&self) -> bool {
+        self.is_leader
     }
 }

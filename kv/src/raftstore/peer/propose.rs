@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use super::{Peer, Proposal};
 use crate::metrics;
-use crate::raftstore::apply::Callback;
 use crate::raftstore::context::StoreContext;
+use crate::raftstore::messages::Callback;
 use crate::raftstore::region_error;
 
 impl Peer {

@@ -8,8 +8,8 @@ use raft::{RawNode, ReadState};
 use super::Peer;
 use crate::raftstore::context::StoreContext;
 use crate::raftstore::messages::ReadCallback;
-use crate::raftstore::peer_storage::PeerStorage;
 use crate::raftstore::region_error;
+use crate::raftstore::storage::peer_storage::PeerStorage;
 
 /// Ticks after which an unanswered round is asked again.
 const RETRY_TICKS: u32 = 4;

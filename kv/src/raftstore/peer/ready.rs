@@ -7,8 +7,9 @@ use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 use super::{APPEND_SIZE_BYTES_MAX, Peer};
 use crate::engine::{RaftLogBatch, Result};
 use crate::metrics;
-use crate::raftstore::apply::{ApplyMsg, ApplyTask, Callback};
+use crate::raftstore::apply::{ApplyMsg, ApplyTask};
 use crate::raftstore::context::StoreContext;
+use crate::raftstore::messages::Callback;
 use crate::raftstore::messages::SnapshotTask;
 
 /// What remains to be done for a peer after the round's write.

@@ -8,7 +8,7 @@ use raft::{GetEntriesContext, Ready};
 use rutile_proto::metapb::{self, PeerRole};
 use rutile_proto::raft_serverpb::{RaftSnapshotData, RaftTruncatedState};
 
-use super::{Peer, sound};
+use super::{Peer, validate};
 use crate::engine::{Error, RaftLogBatch, Result};
 use crate::raftstore::api::RegionEvent;
 use crate::raftstore::apply::ApplyMsg;
@@ -16,7 +16,7 @@ use crate::raftstore::command::{KIND_COMMIT_MERGE, KIND_INGEST};
 use crate::raftstore::context::StoreContext;
 use crate::raftstore::messages::{RegionTask, SnapshotTask, StoreMsg};
 use crate::raftstore::registry::RegionHandle;
-use crate::raftstore::snapshot::SnapshotFiles;
+use crate::raftstore::storage::snapshot::SnapshotFiles;
 
 /// Entries that a leader looks through for what a member may be unable to apply.
 const UNAPPLIED_MAX: u64 = 1024;
@@ -45,7 +45,8 @@ impl Peer {
         let files = SnapshotFiles::new(&ctx.engine, region_id, index, term);
         let Some(region) = data.region.as_ref().filter(|r| r.id == region_id) else { return };
         let raft = &self.raft.raft;
-        if sound::fault(&message, raft.term, raft.raft_log.last_index()).is_some() || files.of(&data).is_err()
+        if validate::fault(&message, raft.term, raft.raft_log.last_index()).is_some()
+            || files.of(&data).is_err()
         {
             tracing::debug!(region_id, store_id = from.store_id, index, "a snapshot that is of no use");
             return;

@@ -40,14 +40,4 @@ impl Peer {
     pub(super) fn note_splits(&mut self, entries: &[Entry]) {
         self.splits += entries.iter().filter(|e| e.data.first() == Some(&command::KIND_SPLIT)).count();
     }
-
-    /// Its term.
-    pub(crate) fn term(&self) -> u64 {
-        self.raft.raft.term
-    }
-
-    /// Whether this peer leads.
-    pub(crate) fn is_leader(&self) -> bool {
-        self.is_leader
-    }
 }

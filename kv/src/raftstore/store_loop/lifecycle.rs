@@ -12,8 +12,8 @@ use crate::raftstore::apply::ApplyMsg;
 use crate::raftstore::context::StoreContext;
 use crate::raftstore::messages::{AdminCallback, ClearTask, PdEvent, StoreMsg};
 use crate::raftstore::peer::Peer;
-use crate::raftstore::peer_storage::INIT_LOG_INDEX;
 use crate::raftstore::region_error;
+use crate::raftstore::storage::peer_storage::INIT_LOG_INDEX;
 
 impl StoreLoop {
     /// The new regions of this thread are registered first, so that every key has a region at all times; they serve nothing before

@@ -9,9 +9,9 @@ use ahash::AHashMap;
 use prost::Message as _;
 use rutile_proto::raft_serverpb::RaftApplyState;
 
+use super::ingest_gc;
 use crate::engine::{Cf, Error, Result};
 use crate::raftstore::context::StoreContext;
-use crate::raftstore::ingest;
 use crate::raftstore::keys;
 use crate::raftstore::messages::StoreMsg;
 
@@ -40,7 +40,7 @@ pub(super) async fn run(ctx: Arc<StoreContext>) {
 
 fn collect(ctx: &StoreContext, cut: &mut AHashMap<u64, u64>) -> Result<()> {
     ctx.ingested.remove_flushed(ctx)?;
-    ingest::remove_unused(ctx, false)?;
+    ingest_gc::remove_unused(ctx, false)?;
     let keep = ctx.config.log_gc_keep;
     for handle in ctx.registry.all() {
         let last = cut.entry(handle.region_id).or_default();
@@ -65,7 +65,7 @@ fn collect(ctx: &StoreContext, cut: &mut AHashMap<u64, u64>) -> Result<()> {
 }
 
 /// Cuts every log off, `keep` entries below what is flushed; `force`: even where a follower needs more.
-pub(in crate::raftstore) fn truncate_all(ctx: &StoreContext, keep: u64, force: bool) {
+pub(crate) fn truncate_all(ctx: &StoreContext, keep: u64, force: bool) {
     for handle in ctx.registry.all() {
         match flushed_index(ctx, handle.region_id) {
             Ok(flushed) => truncate(ctx, handle.region_id, flushed.saturating_sub(keep), force),

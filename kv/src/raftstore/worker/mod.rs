@@ -2,10 +2,12 @@
 
 mod consistency;
 pub(super) mod disk;
-pub(super) mod log_gc;
-pub(super) mod pd;
-mod pulse;
+pub(super) mod ingest_gc;
+pub(crate) mod log_gc;
+pub(crate) mod pd;
+pub(crate) mod region;
 mod split_check;
+mod stall_heartbeat;
 
 use std::sync::Arc;
 
@@ -36,7 +38,7 @@ impl Workers {
             tokio::spawn(split_check::run(Arc::clone(ctx), Arc::clone(pd), size_checks)),
             tokio::spawn(log_gc::run(Arc::clone(ctx))),
             tokio::spawn(disk::run(Arc::clone(ctx))),
-            tokio::spawn(pulse::run(Arc::clone(ctx))),
+            tokio::spawn(stall_heartbeat::run(Arc::clone(ctx))),
             tokio::spawn(consistency::run(Arc::clone(ctx))),
         ];
         Ok(Self { tasks })

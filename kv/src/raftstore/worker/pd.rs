@@ -15,11 +15,12 @@ use tokio::sync::mpsc::{self, UnboundedReceiver};
 use super::split_check;
 use crate::metrics;
 use crate::pd_client::PdClient;
+use crate::raftstore::admin::split;
+use crate::raftstore::admin::transfer_leader;
 use crate::raftstore::api::RegionResult;
 use crate::raftstore::context::StoreContext;
 use crate::raftstore::messages::{PdEvent, StoreMsg};
 use crate::raftstore::registry::{RegionHandle, data_range};
-use crate::raftstore::{split, store};
 
 const RETRY: Duration = Duration::from_secs(1);
 /// Heartbeats on their way to the placement driver, at most.
@@ -232,7 +233,7 @@ fn act(ctx: &Arc<StoreContext>, pd: &Arc<dyn PdClient>, answer: pdpb::RegionHear
     }
     if let Some(peer) = answer.transfer_leader.as_ref().and_then(|t| t.peer) {
         let ctx = Arc::clone(ctx);
-        tokio::spawn(async move { store::hand_over(&ctx, &published.region, peer).await });
+        tokio::spawn(async move { transfer_leader::hand_over(&ctx, &published.region, peer).await });
     } else if let Some(step) = answer.split_region.clone() {
         let (ctx, pd) = (Arc::clone(ctx), Arc::clone(pd));
         tokio::spawn(async move {
@@ -295,7 +296,7 @@ async fn check_member(ctx: &StoreContext, pd: &dyn PdClient, region_id: u64, pee
 }
 
 /// What a peer is told that is no member of its region.
-pub(in crate::raftstore) fn gone(region: &metapb::Region, peer: metapb::Peer) -> Option<RaftMessage> {
+pub(crate) fn gone(region: &metapb::Region, peer: metapb::Peer) -> Option<RaftMessage> {
     region.peers.iter().all(|p| p.id != peer.id).then(|| RaftMessage {
         region_id: region.id,
         from_peer: Some(peer),

@@ -15,9 +15,10 @@ use tokio::sync::mpsc::UnboundedReceiver;
 use crate::engine::{Cf, IterOptions, Result};
 use crate::metrics;
 use crate::pd_client::PdClient;
+use crate::raftstore::RegionSnapshot;
+use crate::raftstore::admin::split;
 use crate::raftstore::context::StoreContext;
 use crate::raftstore::registry::data_range;
-use crate::raftstore::{RegionSnapshot, split};
 
 /// To read more takes so long that it has to give way to clients.
 const SHORT_READ_BYTES: u64 = 16 << 20;

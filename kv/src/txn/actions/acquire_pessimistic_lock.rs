@@ -4,13 +4,13 @@ use bytes::Bytes;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::write_conflict::Reason;
 
+use super::reader::{CommandReader, FoundLock};
 use super::{check_not_exists, is_rollback_of, own_and_blocking};
 use crate::mvcc::key::Key;
 use crate::mvcc::lock::{Lock, LockType, info_of};
 use crate::mvcc::txn::MvccTxn;
 use crate::mvcc::write::{Write, WriteType};
 use crate::txn::error::{Conflict, Error, Result};
-use crate::txn::reader::{CommandReader, FoundLock};
 
 /// What all keys of a lock request have in common.
 #[derive(Debug, Clone)]

@@ -3,11 +3,11 @@
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::LockInfo;
 
+use super::reader::CommandReader;
 use super::rollback::{MissingLock, rollback_lock, rollback_missing_lock};
 use crate::mvcc::key::Key;
 use crate::mvcc::txn::MvccTxn;
 use crate::txn::error::Result;
-use crate::txn::reader::CommandReader;
 
 /// What the keys say together.
 #[derive(Debug, Clone, PartialEq)]

@@ -3,11 +3,11 @@
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::{Action, LockInfo};
 
+use super::reader::{CommandReader, FoundLock};
 use super::rollback::{MissingLock, known_outcome, rollback_lock, rollback_missing_lock};
 use crate::mvcc::key::Key;
 use crate::mvcc::txn::MvccTxn;
 use crate::txn::error::{Error, Result};
-use crate::txn::reader::{CommandReader, FoundLock};
 
 /// The question.
 #[derive(Debug, Clone)]

@@ -2,13 +2,13 @@
 
 use rutile_proto::ids::Timestamp;
 
+use super::reader::{CommandReader, FoundLock};
 use crate::mvcc::key::Key;
 use crate::mvcc::lock::Lock;
 use crate::mvcc::reader::TxnRecord;
 use crate::mvcc::txn::MvccTxn;
 use crate::mvcc::write::{Write, WriteType};
 use crate::txn::error::{Error, Result};
-use crate::txn::reader::{CommandReader, FoundLock};
 
 /// Commits `key` of the transaction `start_ts` at `commit_ts`. Answers when it is committed: earlier already, perhaps, by someone
 /// who resolved its lock.

@@ -11,11 +11,11 @@
 
 use rutile_proto::ids::Timestamp;
 
+use super::reader::CommandReader;
 use crate::mvcc::key::Key;
 use crate::mvcc::txn::MvccTxn;
 use crate::mvcc::write::WriteType;
 use crate::txn::error::Result;
-use crate::txn::reader::CommandReader;
 
 /// Removes the garbage of `key` until `txn` has `modifies_max` changes. Answers whether some is left.
 pub fn collect_garbage(

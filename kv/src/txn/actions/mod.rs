@@ -7,14 +7,15 @@ pub mod commit;
 pub mod gc;
 pub mod pessimistic_rollback;
 pub mod prewrite;
+pub mod reader;
 pub mod resolve_lock;
 pub mod rollback;
 pub mod txn_heart_beat;
 
 use rutile_proto::ids::Timestamp;
 
+use self::reader::{CommandReader, FoundLock};
 use super::error::{Error, Result};
-use super::reader::{CommandReader, FoundLock};
 use crate::mvcc::key::Key;
 use crate::mvcc::lock::Lock;
 use crate::mvcc::write::{Write, WriteType};

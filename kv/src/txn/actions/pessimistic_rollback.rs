@@ -2,10 +2,10 @@
 
 use rutile_proto::ids::Timestamp;
 
+use super::reader::CommandReader;
 use crate::mvcc::key::Key;
 use crate::mvcc::txn::MvccTxn;
 use crate::txn::error::Result;
-use crate::txn::reader::CommandReader;
 
 /// Removes the own pessimistic lock on `key` if its for_update_ts is at most `for_update_ts`.
 pub fn pessimistic_rollback(

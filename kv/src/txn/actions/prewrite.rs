@@ -7,15 +7,15 @@ use rutile_proto::kvrpcpb::write_conflict::Reason;
 use rutile_proto::kvrpcpb::{Assertion, AssertionLevel, Op};
 
 use super::commit::put_commit_record;
+use super::reader::{CommandReader, FoundLock};
 use super::{check_not_exists, is_rollback_of, own_and_blocking};
 use crate::mvcc::SHORT_VALUE_LEN_MAX;
 use crate::mvcc::key::Key;
 use crate::mvcc::lock::{Lock, LockType, info_of};
 use crate::mvcc::txn::MvccTxn;
 use crate::mvcc::write::{Write, WriteType};
-use crate::txn::concurrency::InFlightLocks;
 use crate::txn::error::{Conflict, Error, Result};
-use crate::txn::reader::{CommandReader, FoundLock};
+use crate::txn::lock_manager::concurrency::InFlightLocks;
 
 /// How the transaction will commit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

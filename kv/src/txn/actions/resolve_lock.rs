@@ -3,11 +3,11 @@
 use rutile_proto::ids::Timestamp;
 
 use super::commit::commit_lock;
+use super::reader::CommandReader;
 use super::rollback::rollback_lock;
 use crate::mvcc::key::Key;
 use crate::mvcc::txn::MvccTxn;
 use crate::txn::error::Result;
-use crate::txn::reader::CommandReader;
 
 /// Commits the transaction's lock on `key` at `commit_ts`, or rolls it back if that is zero. No lock: nothing to do.
 pub fn resolve_lock(

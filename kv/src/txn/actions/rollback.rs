@@ -2,13 +2,13 @@
 
 use rutile_proto::ids::Timestamp;
 
+use super::reader::{CommandReader, FoundLock};
 use crate::mvcc::key::Key;
 use crate::mvcc::lock::{Lock, LockType};
 use crate::mvcc::reader::TxnRecord;
 use crate::mvcc::txn::MvccTxn;
 use crate::mvcc::write::{Write, WriteType};
 use crate::txn::error::{Error, Result};
-use crate::txn::reader::{CommandReader, FoundLock};
 
 /// What is known of a transaction that has no lock on a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

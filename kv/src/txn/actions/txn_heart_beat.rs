@@ -2,10 +2,10 @@
 
 use rutile_proto::ids::Timestamp;
 
+use super::reader::CommandReader;
 use crate::mvcc::key::Key;
 use crate::mvcc::txn::MvccTxn;
 use crate::txn::error::{Error, Result};
-use crate::txn::reader::CommandReader;
 
 /// Raises the TTL of the primary's lock to `ttl`; returns what it is now.
 pub fn txn_heart_beat(

@@ -3,10 +3,10 @@
 use bytes::Bytes;
 use rutile_proto::kvrpcpb::{DeleteRangeRequest, DeleteRangeResponse};
 
-use super::encoded_bound;
 use crate::engine::Cf;
 use crate::raftstore::{Modify, WriteData};
 use crate::txn::error::Result;
+use crate::txn::read::encoded_bound;
 use crate::txn::scheduler::Scheduler;
 
 impl Scheduler {

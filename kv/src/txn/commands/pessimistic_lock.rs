@@ -14,9 +14,9 @@ use crate::mvcc::txn::MvccTxn;
 use crate::txn::actions::acquire_pessimistic_lock::{
     LockProps, LockedKey, WantedLock, acquire_pessimistic_lock,
 };
+use crate::txn::actions::reader::CommandReader;
 use crate::txn::error::{Error, Result};
-use crate::txn::lock_wait::{WAIT_MS_MAX, WaitHandle, WaitRequest, Wake, WakeToken};
-use crate::txn::reader::CommandReader;
+use crate::txn::lock_manager::lock_wait::{WAIT_MS_MAX, WaitHandle, WaitRequest, Wake, WakeToken};
 use crate::txn::scheduler::Scheduler;
 
 /// A request in the making.

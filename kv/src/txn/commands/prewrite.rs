@@ -11,9 +11,9 @@ use crate::mvcc::write::WriteType;
 use crate::txn::actions::prewrite::{
     CommitKind, Mutation, OnePhaseLock, PrewriteOutput, PrewriteProps, commit_one_phase, prewrite,
 };
-use crate::txn::concurrency::InFlightLocks;
+use crate::txn::actions::reader::CommandReader;
 use crate::txn::error::{Error, Result};
-use crate::txn::reader::CommandReader;
+use crate::txn::lock_manager::concurrency::InFlightLocks;
 use crate::txn::scheduler::Scheduler;
 
 /// What a whole request came to.

@@ -1,0 +1,21 @@
+//! Leader transfer: lets observers prepare, then asks the peer to transfer leadership.
+
+use rutile_proto::metapb;
+
+use crate::raftstore::context::StoreContext;
+use crate::raftstore::messages::StoreMsg;
+use crate::raftstore::region::leader_context;
+
+/// A hand-over waits no longer for observers.
+const PREPARATION_MAX: std::time::Duration = std::time::Duration::from_secs(2);
+
+/// See [`RaftStore::hand_over`].
+///
+/// [`RaftStore::hand_over`]: crate::raftstore::RaftStore::hand_over
+pub(in crate::raftstore) async fn hand_over(ctx: &StoreContext, region: &metapb::Region, peer: metapb::Peer) {
+    let context = leader_context(region, ctx.store_id);
+    let preparing: Vec<_> =
+        ctx.observers.read().iter().filter_map(|observer| observer.before_hand_over(&context)).collect();
+    let _ = tokio::time::timeout(PREPARATION_MAX, futures::future::join_all(preparing)).await;
+    let _ = ctx.store_of(region.id).send(StoreMsg::TransferLeader { region_id: region.id, peer });
+}

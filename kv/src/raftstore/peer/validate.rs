@@ -1,0 +1,165 @@
+//! Whether raft may have a message. It takes for granted what its peers keep to, and panics otherwise: a sender that is broken, or is none
+//! of ours, must not stop this store.
+
+use prost::Message as _;
+use raft::eraftpb::{ConfChangeV2, Entry, EntryType, Message, MessageType};
+use rutile_proto::raft_serverpb::RaftSnapshotData;
+
+use crate::raftstore::command::{self, Command, MembersCommand};
+use crate::raftstore::region::conf_state;
+
+/// Terms that a peer may have missed.
+const TERMS_MISSED_MAX: u64 = 1 << 32;
+
+/// What is wrong with a message, for a peer in `term` whose log ends at `last_index`.
+pub(super) fn fault(message: &Message, term: u64, last_index: u64) -> Option<&'static str> {
+    let kind = message.get_msg_type();
+    // What has no term is taken for a message of this very peer.
+    if (message.term == 0) != (kind == MessageType::MsgReadIndex) || message.term > term + TERMS_MISSED_MAX {
+        return Some("an impossible term");
+    }
+    if message.index.max(message.commit).max(message.reject_hint) >= u64::MAX / 2 {
+        return Some("an impossible index");
+    }
+    match kind {
+        MessageType::MsgAppend => append_fault(message),
+        // Of an earlier term it is only late.
+        MessageType::MsgHeartbeat if message.term >= term && message.commit > last_index => {
+            Some("committed what is not in the log")
+        }
+        MessageType::MsgAppendResponse
+            if message.term == term && !message.reject && message.index > last_index =>
+        {
+            Some("has what is not in the log")
+        }
+        MessageType::MsgSnapshot => snapshot_fault(message),
+        MessageType::MsgReadIndex | MessageType::MsgReadIndexResp if message.entries.len() != 1 => {
+            Some("a read without its number")
+        }
+        MessageType::MsgHeartbeat
+        | MessageType::MsgAppendResponse
+        | MessageType::MsgHeartbeatResponse
+        | MessageType::MsgRequestVote
+        | MessageType::MsgRequestVoteResponse
+        | MessageType::MsgRequestPreVote
+        | MessageType::MsgRequestPreVoteResponse
+        | MessageType::MsgTimeoutNow
+        | MessageType::MsgReadIndex
+        | MessageType::MsgReadIndexResp => None,
+        // Proposals and what a peer tells itself.
+        _ => Some("not of a kind that is sent"),
+    }
+}
+
+fn append_fault(message: &Message) -> Option<&'static str> {
+    let (mut index, mut term) = (message.index, message.log_term);
+    if (index == 0) != (term == 0) {
+        return Some("entries behind none");
+    }
+    for entry in &message.entries {
+        if entry.index != index + 1 || entry.term < term || entry.term > message.term {
+            return Some("entries out of order");
+        }
+        if !is_understood(entry) {
+            return Some("an entry that nobody understands");
+        }
+        (index, term) = (entry.index, entry.term);
+    }
+    None
+}
+
+/// Whether the entry can be applied; once it is committed, it has to be.
+fn is_understood(entry: &Entry) -> bool {
+    match entry.get_entry_type() {
+        EntryType::EntryNormal => match command::decode(&entry.data) {
+            Ok(Command::Write { mut changes, .. }) => changes.all(|change| change.is_ok()),
+            decoded => decoded.is_ok(),
+        },
+        EntryType::EntryConfChangeV2 => {
+            let change: Result<ConfChangeV2, _> = protobuf::Message::parse_from_bytes(&entry.data);
+            let members = MembersCommand::decode(&entry.context[..]);
+            matches!((change, members), (Ok(change), Ok(members)) if change.changes.len() == members.peers.len())
+        }
+        EntryType::EntryConfChange => false,
+    }
+}
+
+fn snapshot_fault(message: &Message) -> Option<&'static str> {
+    let metadata = message.get_snapshot().get_metadata();
+    let data = RaftSnapshotData::decode(&message.get_snapshot().data[..]).unwrap_or_default();
+    let members = data.region.map(|region| conf_state(&region));
+    let is_whole = metadata.index > 0 && metadata.term > 0 && metadata.term <= message.term;
+    match members {
+        Some(members) if is_whole && members == *metadata.get_conf_state() && !members.voters.is_empty() => {
+            None
+        }
+        _ => Some("a snapshot that contradicts itself"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::engine::Cf;
+    use crate::raftstore::api::{Modify, WriteData};
+
+    fn message(kind: MessageType, index: u64, commit: u64) -> Message {
+        let mut message = Message::default();
+        message.set_msg_type(kind);
+        (message.term, message.log_term, message.index, message.commit) = (7, 5, index, commit);
+        message
+    }
+
+    fn entry(index: u64, term: u64, data: Vec<u8>) -> Entry {
+        Entry { index, term, data: data.into(), ..Default::default() }
+    }
+
+    #[test]
+    fn what_raft_sends_passes() {
+        let write = WriteData::new(vec![Modify::Put(Cf::Default, "k".into(), "v".into())]);
+        let mut append = message(MessageType::MsgAppend, 10, 99);
+        append.set_entries(
+            vec![entry(11, 5, Vec::new()), entry(12, 7, command::encode_write(1, &write))].into(),
+        );
+        assert_eq!(fault(&append, 6, 20), None);
+        assert_eq!(fault(&message(MessageType::MsgHeartbeat, 0, 20), 6, 20), None);
+        assert_eq!(fault(&message(MessageType::MsgRequestVote, 30, 30), 6, 20), None);
+        let mut read = message(MessageType::MsgReadIndex, 0, 0);
+        read.term = 0;
+        read.set_entries(vec![Entry::default()].into());
+        assert_eq!(fault(&read, 6, 20), None);
+    }
+
+    #[test]
+    fn what_raft_would_panic_on_does_not() {
+        for (kind, index, commit) in [
+            (MessageType::MsgHeartbeat, 0, 21),
+            (MessageType::MsgAppend, u64::MAX, 0),
+            (MessageType::MsgSnapshot, 0, 0),
+            (MessageType::MsgPropose, 0, 0),
+            (MessageType::MsgHup, 0, 0),
+            (MessageType::MsgReadIndexResp, 0, 0),
+        ] {
+            assert!(fault(&message(kind, index, commit), 6, 20).is_some(), "{kind:?}");
+        }
+        for entries in [
+            vec![entry(13, 5, Vec::new())],
+            vec![entry(11, 4, Vec::new())],
+            vec![entry(11, 8, Vec::new())],
+            vec![entry(11, 5, vec![1, 0, 0xFF])],
+        ] {
+            let mut append = message(MessageType::MsgAppend, 10, 0);
+            append.set_entries(entries.into());
+            assert!(fault(&append, 6, 20).is_some(), "{append:?}");
+        }
+        let mut behind_none = message(MessageType::MsgAppend, 1 << 40, 1 << 40);
+        behind_none.log_term = 0;
+        assert!(fault(&behind_none, 6, 20).is_some());
+        let ahead = message(MessageType::MsgAppendResponse, 21, 0);
+        assert!(fault(&ahead, 7, 20).is_some());
+        assert_eq!(fault(&ahead, 8, 20), None, "late");
+        let mut local = message(MessageType::MsgAppend, 10, 0);
+        local.term = 0;
+        assert!(fault(&local, 6, 20).is_some());
+    }
+}

@@ -1,0 +1,143 @@
+//! A stopped store goes on although most voters of its regions are lost for good.
+//!
+//! Of each such region the surviving voter with the lowest store id becomes the only member. All that its log holds counts as committed: any
+//! of it may have been acknowledged. What only the lost ones had is gone. The logs are applied before epochs change, or splits in them would be refused.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use prost::Message as _;
+use rutile_proto::metapb::{Peer, PeerRole, Region};
+use rutile_proto::raft_serverpb::RegionLocalState;
+
+use crate::config::RaftConfig;
+use crate::engine::{Cf, Engine, Error, RaftLog, Result};
+use crate::pd_client::GrpcPdClient;
+use crate::raftstore::{NoTransport, RaftKv, RaftStore, StoreOptions, keys};
+
+/// Beyond what the lost ones may have done to a region without this store.
+const EPOCH_LEAP: u64 = 1 << 20;
+/// A log that is not applied any further for so long waits for what is lost.
+const STANDSTILL: Duration = Duration::from_secs(30);
+
+/// What was done.
+#[derive(Debug)]
+pub struct Recovered {
+    pub store_id: u64,
+    /// That it now has for itself.
+    pub regions: usize,
+}
+
+/// `others`: the stores that are left beside this one; each of them is treated alike.
+pub async fn recover(
+    config: &RaftConfig,
+    engine: &Engine,
+    log: &RaftLog,
+    others: &[u64],
+) -> Result<Recovered> {
+    let refused = |why: &str| Error::io(engine.dir(), &std::io::Error::other(why.to_owned()));
+    let store_id = log.ident()?.ok_or_else(|| refused("no store has run here"))?.store_id;
+    let is_alone = others.iter().all(|other| *other == store_id);
+    let heir = |region: &Region| {
+        heir(region, |id| id == store_id || others.contains(&id)).filter(|peer| peer.store_id == store_id)
+    };
+
+    let regions = apply_logs(config, engine, log, store_id).await?;
+    if is_alone && !has_all_keys(&regions) {
+        return Err(refused(
+            "this store does not have all keys; name the other stores that are left with --survivors, or restore a backup",
+        ));
+    }
+    let mut batch = log.batch();
+    for region in regions.iter().filter(|region| heir(region).is_some()) {
+        if let (Some(mut state), Some(last)) = (log.hard_state(region.id)?, log.last_index(region.id)?) {
+            state.commit = last;
+            batch.put_hard_state(region.id, &state)?;
+        }
+    }
+    log.write(&mut batch, true)?;
+
+    let (mut batch, mut count) = (engine.batch(), 0);
+    for region in apply_logs(config, engine, log, store_id).await? {
+        let Some(peer) = heir(&region) else { continue };
+        let key = keys::region_state(region.id);
+        let state = engine
+            .get(Cf::Raft, &key)?
+            .and_then(|state| RegionLocalState::decode(state).ok())
+            .unwrap_or_default();
+        let mut epoch = region.region_epoch.unwrap_or_default();
+        // Among several survivors an outdated replica must not win over a region that is well.
+        epoch.conf_ver += if is_alone { EPOCH_LEAP } else { 1 };
+        epoch.version += if is_alone { EPOCH_LEAP } else { 0 };
+        let region = Some(Region { peers: vec![peer], region_epoch: Some(epoch), ..Region::clone(&region) });
+        batch.put(Cf::Raft, &key, &RegionLocalState { region, ..state }.encode_to_vec());
+        count += 1;
+    }
+    engine.write(batch)?;
+    engine.flush()?;
+    Ok(Recovered { store_id, regions: count })
+}
+
+/// Who goes on alone, if the region cannot elect a leader any more.
+fn heir(region: &Region, survives: impl Fn(u64) -> bool) -> Option<Peer> {
+    let has_majority = |side| {
+        let voters = || region.peers.iter().filter(|peer| [PeerRole::Voter, side].contains(&peer.role()));
+        voters().filter(|peer| survives(peer.store_id)).count() * 2 > voters().count()
+    };
+    if has_majority(PeerRole::IncomingVoter) && has_majority(PeerRole::DemotingVoter) {
+        return None;
+    }
+    let left = region.peers.iter().filter(|peer| survives(peer.store_id));
+    let best = left.min_by_key(|peer| (peer.role() == PeerRole::Learner, peer.store_id))?;
+    Some(Peer { role: PeerRole::Voter.into(), ..*best })
+}
+
+fn has_all_keys(regions: &[Arc<Region>]) -> bool {
+    let mut starts: Vec<_> = regions.iter().map(|region| &region.start_key).collect();
+    let mut ends: Vec<_> = regions.iter().map(|region| &region.end_key).collect();
+    starts.sort();
+    ends.sort();
+    !regions.is_empty() && starts == ends
+}
+
+/// Runs the store by itself until it has applied what is committed.
+async fn apply_logs(
+    config: &RaftConfig,
+    engine: &Engine,
+    log: &RaftLog,
+    store_id: u64,
+) -> Result<Vec<Arc<Region>>> {
+    let store = RaftStore::start(StoreOptions {
+        store_id,
+        config: config.clone(),
+        engine: engine.clone(),
+        raft_log: log.clone(),
+        pd: Arc::new(GrpcPdClient::new(Vec::new())),
+        transport: Arc::new(NoTransport),
+        start_time_s: 0,
+    })
+    .await?;
+    let (mut before, mut since) = (None, Instant::now());
+    let regions = loop {
+        let regions: Vec<_> = store.regions().into_iter().map(|(region, _)| region).collect();
+        let mut left = 0;
+        for region in &regions {
+            let applied = store.peer_state(region.id).map_or(0, |state| state.applied_index);
+            left += log.hard_state(region.id)?.map_or(0, |state| state.commit).saturating_sub(applied);
+        }
+        // The pieces of a split appear a moment after it is applied.
+        if before.replace((left, regions.len())) != Some((left, regions.len())) {
+            since = Instant::now();
+        } else if left == 0 {
+            break Ok(regions);
+        } else if since.elapsed() > STANDSTILL {
+            break Err(Error::Corruption(format!(
+                "{left} entries need what only lost stores had; restore a backup"
+            )));
+        }
+        tokio::time::sleep(Duration::from_millis(300)).await;
+    };
+    store.stop().await;
+    engine.flush()?;
+    regions
+}

@@ -1,0 +1,98 @@
+//! Removes imported SST files that no Raft log entry can need again.
+
+use std::time::{Duration, SystemTime};
+
+use rutile_proto::import_sstpb::SstMeta;
+
+use super::log_gc::flushed_index;
+use crate::engine::Result;
+use crate::raftstore::command::{self, Command};
+use crate::raftstore::context::StoreContext;
+use crate::raftstore::storage::ingest::{IngestedFiles, dir, file_of};
+
+/// After so long nobody will ask for a file any more.
+const UNUSED_MAX: Duration = Duration::from_secs(3600);
+/// So long after its start a store has the entries that it missed.
+const CATCHING_UP: Duration = Duration::from_secs(600);
+/// Log read at a time.
+const LOG_PAGE_BYTES: usize = 1 << 20;
+
+impl IngestedFiles {
+    /// Removes the files that no restart would need.
+    pub(super) fn remove_flushed(&self, ctx: &StoreContext) -> Result<()> {
+        // Not in the loop's head: the lock would be held all through it.
+        let all = self.take();
+        let mut ended = ahash::AHashSet::new();
+        for ingested in all {
+            if ctx.registry.get(ingested.region_id).is_none() {
+                // Until the region's end is flushed, a restart brings it back.
+                if ended.insert(ingested.region_id) {
+                    ctx.engine.flush()?;
+                }
+            } else if flushed_index(ctx, ingested.region_id)? < ingested.index {
+                self.add(ingested);
+                continue;
+            }
+            for (_, path) in ingested.files {
+                let _ = std::fs::remove_file(path);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Removes files that no entry names which is, or may yet be, applied again. `at_start`: only unfinished ones, as another store's
+/// log may name the others.
+pub(in crate::raftstore) fn remove_unused(ctx: &StoreContext, at_start: bool) -> Result<()> {
+    let Ok(entries) = std::fs::read_dir(dir(&ctx.engine)) else { return Ok(()) };
+    for entry in entries.flatten() {
+        let written = entry.metadata().and_then(|meta| meta.modified()).ok();
+        let age = written.and_then(|at| SystemTime::now().duration_since(at).ok()).unwrap_or_default();
+        let name = entry.file_name().to_string_lossy().into_owned();
+        let is_due = match at_start {
+            true => !name.ends_with(".sst"),
+            false => age >= UNUSED_MAX && ctx.clock.now() >= CATCHING_UP,
+        };
+        if !is_due {
+            continue;
+        }
+        let region_id = name.split_once('-').and_then(|(region, _)| region.parse().ok());
+        let named = match region_id {
+            Some(region_id) if name.ends_with(".sst") => is_named(ctx, region_id, &name)?,
+            _ => false,
+        };
+        if !named {
+            let _ = std::fs::remove_file(entry.path());
+        }
+    }
+    Ok(())
+}
+
+/// Whether an entry whose effect is not flushed names a file.
+fn is_named(ctx: &StoreContext, region_id: u64, name: &str) -> Result<bool> {
+    let Some(last) = ctx.raft_log.last_index(region_id)? else { return Ok(false) };
+    let truncated = ctx.raft_log.truncated(region_id)?.map_or(0, |truncated| truncated.index);
+    let mut next = flushed_index(ctx, region_id)?.max(truncated) + 1;
+    while next <= last {
+        let entries = match ctx.raft_log.entries(region_id, next, last + 1, Some(LOG_PAGE_BYTES)) {
+            Ok(entries) if !entries.is_empty() => entries,
+            // Cut off meanwhile.
+            _ => return Ok(true),
+        };
+        for entry in &entries {
+            if entry.data.first() != Some(&command::KIND_INGEST) {
+                continue;
+            }
+            let Ok(Command::Ingest { ingest, .. }) = command::decode(&entry.data) else { continue };
+            let is_it = |meta: &SstMeta| {
+                let file = file_of(&ctx.engine, meta);
+                file.is_some_and(|(_, path)| path.file_name().is_some_and(|known| *known == *name))
+            };
+            if ingest.files.iter().any(is_it) {
+                return Ok(true);
+            }
+        }
+        next += entries.len() as u64;
+    }
+    Ok(false)
+}

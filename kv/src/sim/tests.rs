@@ -1,0 +1,180 @@
+//! What the simulation is run for.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use rand::Rng;
+
+use super::world::{MS, World};
+use crate::raftstore::sim_hooks::{Bug, edges};
+
+/// Stores of which three have the first region.
+const STORES: usize = 4;
+/// Simulated time with faults.
+const SPAN_MS: u64 = 2_500;
+
+/// What came out of a run.
+struct Report {
+    trace: u64,
+    edges: u64,
+    ops: usize,
+    crashes: u64,
+    snapshots: u64,
+}
+
+/// Random faults, then the checks.
+fn run(seed: u64, bug: Option<Bug>) -> Report {
+    let mut world = World::new(seed, STORES, bug);
+    world.until("the first region has a leader", |w| w.leader(b"").is_some());
+    let end = world.now + SPAN_MS * MS;
+    let mut logs_at = end / 2;
+    while world.now < end {
+        world.turn();
+        if world.rng.random_bool(0.04) {
+            world.disturb();
+        }
+        if world.now > logs_at {
+            world.check_logs();
+            logs_at = u64::MAX;
+        }
+    }
+    world.finish_and_check();
+    report(&world)
+}
+
+fn report(world: &World) -> Report {
+    let ops = world.histories.values().map(Vec::len).sum();
+    Report { trace: world.trace(), edges: edges(), ops, crashes: world.crashes, snapshots: world.snapshots }
+}
+
+/// Runs something of which only the seed is known, and says how to repeat it.
+fn replayable<T>(seed: u64, run: impl FnOnce() -> T) -> T {
+    match catch_unwind(AssertUnwindSafe(run)) {
+        Ok(result) => result,
+        Err(panic) => {
+            eprintln!(
+                "seed {seed} failed; replay: SIM_SEEDS={seed} cargo test --release -p rutile-kv --lib sim::tests::seeds"
+            );
+            std::panic::resume_unwind(panic);
+        }
+    }
+}
+
+/// The seeds asked for: `17,42` or `1-1000`.
+fn seeds(default: &str) -> Vec<u64> {
+    let asked = std::env::var("SIM_SEEDS").unwrap_or_else(|_| default.to_owned());
+    let range = |part: &str| {
+        let (from, to) = part.split_once('-').unwrap_or((part, part));
+        let number = |text: &str| text.trim().parse::<u64>().unwrap_or_else(|_| panic!("SIM_SEEDS={asked}"));
+        number(from)..=number(to)
+    };
+    asked.split(',').flat_map(range).collect()
+}
+
+#[test]
+fn seeds_keep_all_promises() {
+    // Those behind the first ones have found something once.
+    let seeds = seeds("1-10,20,78,118,188,243,811,1439,1556,1810,2528,2594");
+    let mut total = 0;
+    for seed in seeds.iter().copied() {
+        let Report { edges, ops, crashes, snapshots, .. } = replayable(seed, || run(seed, None));
+        println!("seed {seed}: {ops} operations, {crashes} crashes, {snapshots} snapshots, {edges} edges");
+        total += ops;
+    }
+    assert!(seeds.len() < 10 || total > 100 * seeds.len(), "only {total} operations");
+}
+
+#[test]
+fn a_seed_says_all() {
+    let seed = seeds("11")[0];
+    let (one, two) = (run(seed, None).trace, run(seed, None).trace);
+    assert_eq!(one, two, "seed {seed} runs differently each time");
+    assert_ne!(one, run(seed + 1, None).trace);
+}
+
+/// Every N-th edge of a fixed course of events; all with `SIM_EDGES=1`, one with `SIM_EDGE=17`.
+#[test]
+fn a_crash_at_any_edge_loses_nothing() {
+    let seed = 5;
+    let number = |name: &str| std::env::var(name).ok().map(|n| n.parse::<u64>().expect("a number"));
+    if let Some(edge) = number("SIM_EDGE") {
+        super::scenarios::course(seed, Some(edge));
+        return;
+    }
+    let all = super::scenarios::course(seed, None).1;
+    let step = number("SIM_EDGES").unwrap_or((all / 20).max(1));
+    let mut crashed = 0;
+    for edge in (1..=all).step_by(step as usize) {
+        let run = || super::scenarios::course(seed, Some(edge)).0.crashes;
+        match catch_unwind(AssertUnwindSafe(run)) {
+            Ok(crashes) => crashed += crashes,
+            Err(panic) => {
+                eprintln!("a crash at edge {edge} of {all} did it; SIM_EDGE={edge} replays it");
+                std::panic::resume_unwind(panic);
+            }
+        }
+    }
+    assert!(crashed == all.div_ceil(step), "{crashed} crashes at every {step}th of {all} edges");
+}
+
+/// What happens, and in which part of all turns.
+const RESHAPE: (f64, fn(&mut World)) = (0.1, World::reshape);
+const FILL: (f64, fn(&mut World)) = (0.1, World::fill);
+const WRECK: (f64, fn(&mut World)) = (0.03, World::wreck);
+
+/// Many clients while the same kind of thing happens again and again, then the checks.
+fn crowd(seed: u64, bug: Option<Bug>, (often, disturb): (f64, fn(&mut World))) -> Report {
+    let mut world = World::new(seed, STORES, bug);
+    world.until("the first region has a leader", |w| w.leader(b"").is_some());
+    world.clients = 12;
+    let end = world.now + SPAN_MS / 2 * MS;
+    while world.now < end {
+        world.turn();
+        if world.rng.random_bool(often) {
+            disturb(&mut world);
+        }
+    }
+    world.finish_and_check();
+    report(&world)
+}
+
+#[test]
+fn regions_change_under_load() {
+    for seed in seeds("1-6,13,55,110,154") {
+        let ops = replayable(seed, || crowd(seed, None, RESHAPE)).ops;
+        assert!(ops > 100, "seed {seed}: only {ops} operations");
+    }
+}
+
+#[test]
+fn peers_that_lack_table_files_catch_up() {
+    for seed in seeds("1-6,181,227,818") {
+        replayable(seed, || crowd(seed, None, FILL));
+    }
+}
+
+/// Whether a bug is noticed with one of twenty seeds, where nothing is amiss without it.
+fn is_found(bug: Bug, disturb: (f64, fn(&mut World))) -> bool {
+    (2..=20).any(|seed| {
+        let found = catch_unwind(AssertUnwindSafe(|| crowd(seed, Some(bug), disturb))).is_err();
+        if found {
+            println!("{bug:?} is found with seed {seed}");
+            replayable(seed, || crowd(seed, None, disturb));
+        }
+        found
+    })
+}
+
+#[test]
+fn what_is_acknowledged_too_early_is_noticed() {
+    assert!(is_found(Bug::AnswerBeforeSync, WRECK));
+}
+
+#[test]
+fn entries_of_old_epochs_are_noticed() {
+    assert!(is_found(Bug::ForgetEpoch, RESHAPE));
+}
+
+#[test]
+fn a_merge_that_waits_for_ever_is_noticed() {
+    assert!(is_found(Bug::MergeUnapplied, FILL));
+}

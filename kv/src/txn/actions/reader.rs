@@ -1,0 +1,95 @@
+//! What a writing command sees: a region's snapshot and the pessimistic locks in memory.
+
+use std::ops::{Deref, DerefMut};
+
+use rutile_proto::ids::Timestamp;
+use smallvec::SmallVec;
+
+use crate::mvcc::key::Key;
+use crate::mvcc::lock::Lock;
+use crate::mvcc::reader::MvccReader;
+use crate::txn::error::Result;
+use crate::txn::lock_manager::memory_locks::RegionView;
+
+/// A lock and where it is.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FoundLock {
+    pub lock: Lock,
+    /// Only on the leader, not replicated.
+    pub in_memory: bool,
+}
+
+/// A command's view. Versions come from the [`MvccReader`] it dereferences to.
+pub struct CommandReader {
+    mvcc: MvccReader,
+    memory: RegionView,
+}
+
+impl CommandReader {
+    /// A view of a snapshot and of the memory locks of the same region and term.
+    #[must_use]
+    pub fn new(mvcc: MvccReader, memory: RegionView) -> Self {
+        CommandReader { mvcc, memory }
+    }
+
+    /// All locks of `key`, in memory and stored: an exclusive one, or shared ones.
+    pub fn locks(&self, key: &Key) -> Result<SmallVec<[FoundLock; 1]>> {
+        let in_memory = self.memory.get(key.encoded());
+        let mut found: SmallVec<[FoundLock; 1]> =
+            in_memory.into_iter().map(|lock| FoundLock { lock, in_memory: true }).collect();
+        if found.first().is_none_or(|found| found.lock.shared) {
+            let stored = self.mvcc.load_locks(key)?;
+            found.extend(stored.into_iter().map(|lock| FoundLock { lock, in_memory: false }));
+        }
+        Ok(found)
+    }
+
+    /// The lock on `key` that concerns the transaction `start_ts`: its own, or else one of another.
+    pub fn find_lock(&self, key: &Key, start_ts: Timestamp) -> Result<Option<FoundLock>> {
+        let mut locks = self.locks(key)?;
+        let own = locks.iter().position(|found| found.lock.start_ts == start_ts);
+        Ok(if locks.is_empty() { None } else { Some(locks.swap_remove(own.unwrap_or(0))) })
+    }
+
+    /// Locks of both kinds in `[start, end)` (PD form) that `want` accepts, in key order, until there are `limit` (0 = all) or more:
+    /// those of one key stay together.
+    pub fn find_locks(
+        &self,
+        start: &[u8],
+        end: &[u8],
+        limit: usize,
+        want: impl Fn(&Lock) -> bool,
+    ) -> Result<Vec<(Key, FoundLock)>> {
+        let stored = self.mvcc.scan_locks(start, end, limit, &want)?;
+        let in_memory = self.memory.scan(start, end, &want);
+        let mut found: Vec<_> =
+            stored.into_iter().map(|(key, lock)| (key, FoundLock { lock, in_memory: false })).collect();
+        if !in_memory.is_empty() {
+            for (encoded, lock) in in_memory {
+                let key = Key::from_encoded(&encoded).map_err(crate::mvcc::Error::from)?;
+                found.push((key, FoundLock { lock, in_memory: true }));
+            }
+            found.sort_by(|(a, _), (b, _)| a.cmp(b));
+            if limit > 0 && found.len() > limit {
+                let last = found[limit - 1].0.clone();
+                let end = found.partition_point(|(key, _)| *key <= last);
+                found.truncate(end);
+            }
+        }
+        Ok(found)
+    }
+}
+
+impl Deref for CommandReader {
+    type Target = MvccReader;
+
+    fn deref(&self) -> &MvccReader {
+        &self.mvcc
+    }
+}
+
+impl DerefMut for CommandReader {
+    fn deref_mut(&mut self) -> &mut MvccReader {
+        &mut self.mvcc
+    }
+}

@@ -1,0 +1,43 @@
+//! Export.
+
+use rutile_proto::ids::Timestamp;
+use rutile_proto::kvrpcpb::export_request::Content;
+use rutile_proto::kvrpcpb::{ExportRequest, ExportResponse};
+
+use super::scan::blocking;
+use crate::mvcc::ReadOptions;
+use crate::mvcc::export::export;
+use crate::txn::error::{Error, Result};
+use crate::txn::read::encoded_bound;
+use crate::txn::read::replica::ReadScope;
+use crate::txn::scheduler::{Scheduler, key_not_in_region};
+
+impl Scheduler {
+    /// A sorted file of a range. It is a read like any other: nothing commits there at or before its timestamp afterwards.
+    pub async fn export(&self, req: &ExportRequest) -> Result<ExportResponse> {
+        if req.start_key >= req.end_key || req.since > req.version {
+            return Err(Error::InvalidRequest("an export ends before it begins".to_owned()));
+        }
+        let ctx = req.context.clone().unwrap_or_default();
+        let options = ReadOptions::from_context(&ctx, Timestamp(req.version));
+        let snapshot =
+            self.read_snapshot(&ctx, &options, ReadScope::Range(&req.start_key, &req.end_key)).await?;
+        self.check_safe_point(Timestamp(req.since))?;
+        let (lower, mut upper) = (encoded_bound(&req.start_key), encoded_bound(&req.end_key));
+        if !snapshot.contains(&lower) {
+            return Err(key_not_in_region(&req.start_key, snapshot.region()).into());
+        }
+        if !snapshot.contains(&upper) {
+            upper = snapshot.region().end_key.to_vec();
+        }
+        let wants_changes = req.content() == Content::History && !req.whole;
+        let journal = if wants_changes { self.journal(&snapshot).await } else { None };
+        let req = req.clone();
+        let work = move || {
+            let changed =
+                journal.and_then(|journal| journal.changed(&lower, &upper, Timestamp(req.since), usize::MAX));
+            export(&snapshot, (&lower, &upper), changed, &options, &req)
+        };
+        Ok(blocking(ctx.priority(), work).await??)
+    }
+}

@@ -1,0 +1,31 @@
+//! KvScanLock.
+
+use rutile_proto::ids::Timestamp;
+use rutile_proto::kvrpcpb::{ScanLockRequest, ScanLockResponse};
+
+use crate::mvcc::ReadOptions;
+use crate::mvcc::key::Key;
+use crate::mvcc::lock::{Lock, info_of};
+use crate::txn::actions::reader::FoundLock;
+use crate::txn::error::Result;
+use crate::txn::read::encoded_bound;
+use crate::txn::scheduler::Scheduler;
+
+impl Scheduler {
+    /// The locks of transactions that began at or before `max_version`, of every kind.
+    pub async fn scan_lock(&self, req: &ScanLockRequest) -> Result<ScanLockResponse> {
+        let ctx = req.context.clone().unwrap_or_default();
+        let max_ts = Timestamp(req.max_version);
+        let (lower, upper) = (encoded_bound(&req.start_key), encoded_bound(&req.end_key));
+        self.begin_range_read(&lower, &upper, &ReadOptions::at(max_ts)).await?;
+        let reader = self.look(&ctx).await?;
+        let found = reader.find_locks(&lower, &upper, req.limit as usize, |l| l.start_ts <= max_ts)?;
+        let same_key = |(a, _): &(Key, FoundLock), (b, _): &(Key, FoundLock)| a == b;
+        let info = |of_key: &[(Key, FoundLock)]| {
+            let locks: Vec<Lock> = of_key.iter().map(|(_, found)| found.lock.clone()).collect();
+            info_of(&locks, of_key[0].0.raw())
+        };
+        let locks = found.chunk_by(same_key).map(info).collect();
+        Ok(ScanLockResponse { locks, ..ScanLockResponse::default() })
+    }
+}

@@ -1,0 +1,417 @@
+//! What commands share: the way from latches to the replicated write.
+
+pub(crate) mod detached;
+pub mod other_stores;
+pub mod pd_clock;
+pub mod resolved_ts;
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use dashmap::DashMap;
+use rutile_proto::ids::Timestamp;
+use rutile_proto::{errorpb, kvrpcpb, metapb};
+
+use self::detached::Detached;
+use self::other_stores::OtherStores;
+use self::pd_clock::PdClock;
+use self::resolved_ts::ResolvedTs;
+use super::actions::reader::CommandReader;
+use super::error::{Error, Result};
+use super::lock_manager::concurrency::{ConcurrencyManager, InFlightLocks};
+use super::lock_manager::latch::{LatchGuard, Latches};
+use super::lock_manager::lock_wait::LockWait;
+use super::lock_manager::memory_locks::{MemoryLocks, RegionView};
+use crate::engine::Cf;
+use crate::mvcc::key::Key;
+use crate::mvcc::reader::MvccReader;
+use crate::mvcc::txn::{MemoryChange, MvccTxn, SharedChange, TxnParts, merge_shared};
+use crate::mvcc::version_cache::VersionCaches;
+use crate::pd_client::{self, PdClient};
+use crate::raftstore::{Modify, RaftKv, RegionEvent, RegionObserver, RegionSnapshot, WriteData};
+
+/// How far a client's timestamp may be ahead of what is known of the placement driver's clock: as late as this knowledge can be.
+const UNCERTAINTY: Duration = Duration::from_millis(100);
+
+const LOCKS_PER_WRITE: usize = 4096;
+
+/// Where fresh timestamps come from.
+#[async_trait]
+pub trait TimestampSource: Send + Sync + 'static {
+    /// A timestamp larger than every one given out before.
+    async fn timestamp(&self) -> pd_client::Result<Timestamp>;
+}
+
+/// Timestamps of the placement driver.
+pub struct PdTimestamps(pub Arc<dyn PdClient>);
+
+#[async_trait]
+impl TimestampSource for PdTimestamps {
+    async fn timestamp(&self) -> pd_client::Result<Timestamp> {
+        self.0.timestamp().await
+    }
+}
+
+struct Inner {
+    raft: Arc<dyn RaftKv>,
+    timestamps: Arc<dyn TimestampSource>,
+    pd_clock: PdClock,
+    concurrency: ConcurrencyManager,
+    latches: Latches,
+    lock_wait: LockWait,
+    memory_locks: MemoryLocks,
+    /// By region: the term and epoch version since when `max_ts` is above every read served elsewhere.
+    max_ts_synced: DashMap<u64, (u64, u64), ahash::RandomState>,
+    /// Versions needed only by reads below it may be gone.
+    safe_point: AtomicU64,
+    resolved: ResolvedTs,
+    other_stores: OnceLock<Arc<dyn OtherStores>>,
+    versions: VersionCaches,
+}
+
+/// Runs transactional commands on a store. Cheap to clone.
+#[derive(Clone)]
+pub struct Scheduler(Arc<Inner>);
+
+/// Sees to it that a hand-over costs no lock.
+struct LockKeeper(std::sync::Weak<Inner>);
+
+impl RegionObserver for LockKeeper {
+    fn on_region_event(&self, _: &RegionEvent) {}
+
+    fn before_hand_over(&self, region: &kvrpcpb::Context) -> Option<futures::future::BoxFuture<'static, ()>> {
+        let (scheduler, region) = (Scheduler(self.0.upgrade()?), region.clone());
+        Some(Box::pin(async move {
+            if let Err(error) = scheduler.replicate_locks(&region).await {
+                tracing::debug!(region_id = region.region_id, %error, "locks in memory are not handed over");
+            }
+        }))
+    }
+}
+
+/// A writing command between its latches and its write.
+pub struct Started {
+    latches: LatchGuard,
+    view: RegionView,
+    snapshot: RegionSnapshot,
+    /// What the command sees.
+    pub reader: CommandReader,
+}
+
+/// The part of a context that addresses a region.
+fn write_context(ctx: &kvrpcpb::Context, term: u64) -> kvrpcpb::Context {
+    kvrpcpb::Context {
+        region_id: ctx.region_id,
+        region_epoch: ctx.region_epoch,
+        peer: ctx.peer,
+        term,
+        ..kvrpcpb::Context::default()
+    }
+}
+
+/// The region error for a key that the region does not hold.
+#[must_use]
+pub fn key_not_in_region(raw_key: &bytes::Bytes, region: &metapb::Region) -> errorpb::Error {
+    errorpb::Error {
+        message: format!("key not in region {}", region.id),
+        key_not_in_region: Some(errorpb::KeyNotInRegion {
+            key: raw_key.clone(),
+            region_id: region.id,
+            start_key: region.start_key.clone(),
+            end_key: region.end_key.clone(),
+        }),
+        ..errorpb::Error::default()
+    }
+}
+
+impl Scheduler {
+    /// A scheduler over replication.
+    #[must_use]
+    pub fn new(raft: Arc<dyn RaftKv>, timestamps: Arc<dyn TimestampSource>) -> Self {
+        let memory_locks = MemoryLocks::default();
+        raft.observe(Arc::new(memory_locks.clone()));
+        let inner = Arc::new(Inner {
+            raft,
+            timestamps,
+            pd_clock: PdClock::default(),
+            concurrency: ConcurrencyManager::default(),
+            latches: Latches::default(),
+            lock_wait: LockWait::default(),
+            memory_locks,
+            max_ts_synced: DashMap::default(),
+            safe_point: AtomicU64::new(0),
+            resolved: ResolvedTs::default(),
+            other_stores: OnceLock::new(),
+            versions: VersionCaches::default(),
+        });
+        inner.raft.observe(Arc::new(LockKeeper(Arc::downgrade(&inner))));
+        Scheduler(inner)
+    }
+
+    /// Gives it a way to the other stores; once.
+    pub fn connect(&self, others: Arc<dyn OtherStores>) {
+        assert!(self.0.other_stores.set(others).is_ok(), "connected twice");
+    }
+
+    /// The way to the other stores, if there is one.
+    #[must_use]
+    pub fn other_stores(&self) -> Option<&Arc<dyn OtherStores>> {
+        self.0.other_stores.get()
+    }
+
+    /// What stale reads rest on.
+    #[must_use]
+    pub fn resolved(&self) -> &ResolvedTs {
+        &self.0.resolved
+    }
+
+    /// A fresh timestamp.
+    pub async fn timestamp(&self) -> pd_client::Result<Timestamp> {
+        let ts = self.0.timestamps.timestamp().await?;
+        self.0.pd_clock.note(ts);
+        Ok(ts)
+    }
+
+    /// Learns of a timestamp that was given to somebody else.
+    #[cfg(test)]
+    pub fn note_timestamp(&self, ts: Timestamp) {
+        self.0.pd_clock.note(ts);
+    }
+
+    /// The same where a command cannot go on without one.
+    async fn needed_timestamp(&self) -> Result<Timestamp> {
+        let failed = |e| errorpb::Error {
+            message: format!("the placement driver gives no timestamp: {e}"),
+            stale_command: Some(errorpb::StaleCommand {}),
+            ..errorpb::Error::default()
+        };
+        Ok(self.timestamp().await.map_err(failed)?)
+    }
+
+    /// Replication below.
+    #[must_use]
+    pub fn raft(&self) -> &Arc<dyn RaftKv> {
+        &self.0.raft
+    }
+
+    /// `max_ts` and in-flight locks.
+    #[must_use]
+    pub fn concurrency(&self) -> &ConcurrencyManager {
+        &self.0.concurrency
+    }
+
+    /// Newest versions in memory.
+    #[must_use]
+    pub fn versions(&self) -> &VersionCaches {
+        &self.0.versions
+    }
+
+    /// Queues of waiting transactions.
+    #[must_use]
+    pub fn lock_wait(&self) -> &LockWait {
+        &self.0.lock_wait
+    }
+
+    /// Pessimistic locks in memory.
+    #[must_use]
+    pub fn memory_locks(&self) -> &MemoryLocks {
+        &self.0.memory_locks
+    }
+
+    /// The GC safe point as far as this store knows.
+    #[must_use]
+    pub fn safe_point(&self) -> Timestamp {
+        Timestamp(self.0.safe_point.load(Ordering::SeqCst))
+    }
+
+    /// Learns the GC safe point; it never goes back.
+    pub fn raise_safe_point(&self, safe_point: Timestamp) {
+        self.0.safe_point.fetch_max(safe_point.0, Ordering::SeqCst);
+    }
+
+    /// Refuses a read, or the first lock of a transaction, at a timestamp whose versions may be gone. A read calls it
+    /// after it has taken its snapshot: what the snapshot lacks was removed after the safe point was raised.
+    pub fn check_safe_point(&self, ts: Timestamp) -> Result<()> {
+        let safe_point = self.safe_point();
+        if ts >= safe_point { Ok(()) } else { Err(Error::BelowSafePoint { ts, safe_point }) }
+    }
+
+    /// Notes that a client reads or asks at `ts`: later commits that this store times come after it.
+    ///
+    /// A timestamp from the future is refused: those commits would be there too, where nobody sees them yet.
+    pub async fn observe_ts(&self, ts: Timestamp) -> Result<()> {
+        if ts != Timestamp::MAX && ts > self.0.concurrency.max_ts() {
+            if !self.0.pd_clock.has_reached(ts, UNCERTAINTY) {
+                self.needed_timestamp().await?;
+                if !self.0.pd_clock.has_reached(ts, UNCERTAINTY) {
+                    return Err(Error::InvalidRequest(format!("timestamp {ts} lies in the future")));
+                }
+            }
+            self.0.concurrency.update_max_ts(ts);
+        }
+        Ok(())
+    }
+
+    /// A snapshot of the leader, on the caller's thread while the lease holds; for reads see [`Scheduler::read_snapshot`].
+    pub async fn snapshot(&self, ctx: &kvrpcpb::Context) -> Result<RegionSnapshot> {
+        let leader_only;
+        let ctx = if ctx.replica_read || ctx.stale_read {
+            leader_only = kvrpcpb::Context { replica_read: false, stale_read: false, ..ctx.clone() };
+            &leader_only
+        } else {
+            ctx
+        };
+        match self.0.raft.try_snapshot(ctx) {
+            Some(result) => Ok(result?),
+            None => Ok(self.0.raft.snapshot(ctx).await?),
+        }
+    }
+
+    /// Takes the latches of `keys`, then a snapshot that sees all earlier writes to them.
+    pub async fn start<'a>(
+        &self,
+        ctx: &kvrpcpb::Context,
+        keys: impl Iterator<Item = &'a Key> + Clone + Send,
+    ) -> Result<Started> {
+        let latches = self.0.latches.acquire(keys.clone().map(Key::encoded)).await;
+        let snapshot = self.snapshot(ctx).await?;
+        for key in keys {
+            if !snapshot.contains(key.encoded()) {
+                return Err(key_not_in_region(key.raw(), snapshot.region()).into());
+            }
+        }
+        let view = self.0.memory_locks.view(snapshot.region(), snapshot.term());
+        let known = self.0.versions.get(ctx.region_id);
+        let known = known.filter(|known| self.0.raft.serves_from(ctx, &**known).is_some());
+        let known = known.inspect(|known| known.enter(ctx));
+        let reader = CommandReader::new(MvccReader::new(snapshot.clone()).knowing(known), view.clone());
+        Ok(Started { latches, view, snapshot, reader })
+    }
+
+    /// A view without latches, for commands that look first and lock later.
+    pub async fn look(&self, ctx: &kvrpcpb::Context) -> Result<CommandReader> {
+        let snapshot = self.snapshot(ctx).await?;
+        let view = self.0.memory_locks.view(snapshot.region(), snapshot.term());
+        Ok(CommandReader::new(MvccReader::new(snapshot), view))
+    }
+
+    /// Makes the command's changes. They happen even when the caller goes away: latches and in-flight locks stay until
+    /// the write is applied.
+    pub async fn finish(
+        &self,
+        ctx: &kvrpcpb::Context,
+        started: Started,
+        txn: MvccTxn,
+        in_flight: Option<InFlightLocks>,
+    ) -> Result<()> {
+        let Started { latches, mut view, snapshot, reader } = started;
+        let TxnParts { mut modifies, mut shared, memory, released, adds_data } = txn.into_parts();
+        let mut added = Vec::new();
+        let mut removed = Vec::new();
+        for change in memory {
+            match change {
+                MemoryChange::Put(key, lock) => {
+                    let start_ts = lock.start_ts;
+                    if view.put(&key, lock.clone()) {
+                        added.push((key, start_ts));
+                        continue;
+                    }
+                    // What it had in memory would hide the stored one.
+                    removed.push((key.clone(), start_ts));
+                    if lock.shared {
+                        shared.push(SharedChange { key, start_ts, lock: Some(lock) });
+                    } else {
+                        let encoded = bytes::Bytes::copy_from_slice(key.encoded());
+                        modifies.push(Modify::Put(Cf::Lock, encoded, lock.to_bytes().into()));
+                    }
+                }
+                MemoryChange::Remove(key, start_ts) => removed.push((key, start_ts)),
+            }
+        }
+        let merged = if shared.is_empty() { Ok(Vec::new()) } else { merge_shared(&reader, shared) };
+        drop(reader);
+        let this = self.clone();
+        let settle = move |written: bool| {
+            for (key, start_ts) in if written { &removed } else { &added } {
+                view.remove(key.encoded(), *start_ts);
+            }
+            drop(in_flight);
+            drop(latches);
+            if written {
+                for key in &released {
+                    this.0.lock_wait.wake(key.encoded());
+                }
+            }
+        };
+        match merged {
+            Ok(merged) => modifies.extend(merged),
+            Err(e) => {
+                settle(false);
+                return Err(e.into());
+            }
+        }
+        if modifies.is_empty() {
+            settle(true);
+            return Ok(());
+        }
+        let urgent = !adds_data || ctx.disk_full_opt() != kvrpcpb::DiskFullOpt::NotAllowedOnFull;
+        let ctx = write_context(ctx, snapshot.term());
+        drop(snapshot);
+        let raft = self.0.raft.clone();
+        let write = Detached::new(async move {
+            let result = raft.write(&ctx, WriteData { modifies, urgent }).await;
+            settle(result.is_ok());
+            result
+        });
+        Ok(write.await?)
+    }
+
+    /// Replicates the locks that only this leader's memory holds, and those of the next moments: another peer is about to lead.
+    async fn replicate_locks(&self, ctx: &kvrpcpb::Context) -> Result<()> {
+        let snapshot = self.snapshot(ctx).await?;
+        let locked = self.0.memory_locks.view(snapshot.region(), snapshot.term()).close();
+        for encoded in locked.chunks(LOCKS_PER_WRITE) {
+            let keys: Vec<Key> = encoded.iter().filter_map(|key| Key::from_encoded(key).ok()).collect();
+            let (started, mut txn) = (self.start(ctx, keys.iter()).await?, MvccTxn::new());
+            for key in &keys {
+                started.view.get(key.encoded()).into_iter().for_each(|lock| txn.put_memory_lock(key, lock));
+            }
+
+            self.finish(ctx, started, txn, None).await?;
+        }
+        Ok(())
+    }
+
+    /// A command without extras: latches, snapshot, `act`, write.
+    pub async fn run<R>(
+        &self,
+        ctx: &kvrpcpb::Context,
+        keys: &[Key],
+        act: impl FnOnce(&mut MvccTxn, &mut CommandReader) -> Result<R>,
+    ) -> Result<R> {
+        let mut started = self.start(ctx, keys.iter()).await?;
+        let mut txn = MvccTxn::new();
+        let reply = act(&mut txn, &mut started.reader)?;
+        if !txn.is_empty() {
+            self.finish(ctx, started, txn, None).await?;
+        }
+        Ok(reply)
+    }
+
+    /// Before a commit timestamp is derived from `max_ts`: makes sure that it is above every read that another leader
+    /// of these keys served. Call with a snapshot taken under this leadership.
+    pub async fn sync_max_ts(&self, started: &Started) -> Result<()> {
+        let region = started.snapshot.region();
+        let version = region.region_epoch.as_ref().map_or(0, |e| e.version);
+        let leadership = (started.snapshot.term(), version);
+        if self.0.max_ts_synced.get(&region.id).is_some_and(|synced| *synced == leadership) {
+            return Ok(());
+        }
+        let fresh = self.needed_timestamp().await?;
+        self.0.concurrency.update_max_ts(fresh);
+        self.0.max_ts_synced.insert(region.id, leadership);
+        Ok(())
+    }
+}
