@@ -103,9 +103,54 @@ impl Config {
         if !(100..=60_000).contains(&self.election_timeout_ms) {
             return fail("election-timeout-ms must be between 100 and 60000");
         }
-        crate::members::Members::parse(self)?;
+        initial_members(self)?;
         Ok(())
     }
+}
+
+/// One of the configured members.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Member {
+    /// Its seat, and the raft id of the first one there: its place in the list sorted by name, from 1.
+    pub raft_id: u64,
+    /// Its name.
+    pub name: String,
+    /// `http://host:port` for the other members.
+    pub peer_url: String,
+}
+
+/// Parses `initial-cluster`. Returns the members sorted by name, and the index of this member among them.
+pub(crate) fn initial_members(config: &Config) -> Result<(Vec<Member>, usize)> {
+    let fail = |text: String| Err(Error::Config(text));
+    let mut all = Vec::new();
+    for part in config.initial_cluster.split(',').map(str::trim).filter(|part| !part.is_empty()) {
+        let Some((name, url)) = part.split_once('=').filter(|(name, _)| !name.is_empty()) else {
+            return fail(format!("initial-cluster must read name=http://host:port,…, not \"{part}\""));
+        };
+        // Whether TLS is spoken is not said here, and may change.
+        let url = url.trim_end_matches('/').replacen("https://", "http://", 1);
+        if url.strip_prefix("http://").is_none_or(|address| !address.contains(':') || address.contains('/')) {
+            return fail(format!("initial-cluster: \"{url}\" is not http://host:port"));
+        }
+        if all.iter().any(|m: &Member| m.name == name || m.peer_url == url) {
+            return fail(format!("initial-cluster names {name} or {url} twice"));
+        }
+        all.push(Member { raft_id: 0, name: name.into(), peer_url: url });
+    }
+    if all.is_empty() {
+        all.push(Member { raft_id: 0, name: config.name.clone(), peer_url: config.peer_url() });
+    }
+    if !matches!(all.len(), 1 | 3 | 5) {
+        return fail(format!("initial-cluster names {} members; 1, 3 or 5 are supported", all.len()));
+    }
+    all.sort_by(|a, b| a.name.cmp(&b.name));
+    for (raft_id, member) in (1..).zip(&mut all) {
+        member.raft_id = raft_id;
+    }
+    let Some(own) = all.iter().position(|member| member.name == config.name) else {
+        return fail(format!("initial-cluster does not name this member, \"{}\"", config.name));
+    };
+    Ok((all, own))
 }
 
 #[cfg(test)]

@@ -22,7 +22,8 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::PdService;
-use crate::members::{Member, Members};
+use crate::config::Member;
+use crate::members::Members;
 use crate::replicated::{Inbox, Outbox, SEATS};
 
 /// Messages that may wait for one member.

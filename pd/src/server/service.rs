@@ -30,7 +30,7 @@ use crate::cluster::stores::StoreRefused;
 use crate::cluster::{Cluster, Refused};
 use crate::config::Config;
 use crate::error::Result as PdResult;
-use crate::members::{self, MemberRecord, Members, RECORD_PREFIX};
+use crate::members::{MemberRecord, Members, RECORD_PREFIX};
 use crate::metrics::Metrics;
 use crate::replicated::Replicated;
 use crate::tso::{Clock, Tso};
@@ -130,7 +130,7 @@ impl PdService {
         Some(self.describe(leader))
     }
 
-    fn describe(&self, member: &members::Member) -> Member {
+    fn describe(&self, member: &crate::config::Member) -> Member {
         if *member == *self.members.me() {
             return self.member();
         }
