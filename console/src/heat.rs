@@ -2,56 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use serde::{Deserialize, Serialize};
-
 use crate::history::{Period, SLOTS, Sample};
+use crate::key_samples::Spot;
 use crate::keys::{self, Owner};
 
-/// Neighbours that together have less than such a part of a sample become one spot.
-const PARTS: u64 = 96;
-const SPOTS_MAX: usize = 256;
 /// Of a map: they bound the size of its page.
 const OWNERS_MAX: usize = 20;
 const BANDS_MAX: usize = 40;
 const BANDS_OF_OWNER_MAX: usize = 16;
-
-/// A key in hexadecimal, and the reads and writes at it and near it.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Spot(pub String, pub u64, pub u64);
-
-impl Spot {
-    fn key(&self) -> Vec<u8> {
-        hex::decode(&self.0).unwrap_or_default()
-    }
-
-    fn uses(&self) -> u64 {
-        self.1 + self.2
-    }
-}
-
-/// Few spots that say about the same; a hot key stays by itself.
-pub fn condense(mut spots: Vec<Spot>) -> Vec<Spot> {
-    let part = spots.iter().map(Spot::uses).sum::<u64>() / PARTS;
-    spots.sort_by(|a, b| a.0.cmp(&b.0));
-    for limit in [0, part] {
-        spots.dedup_by(|next, spot| {
-            let joins = next.0 == spot.0
-                || next.uses() + spot.uses() <= limit
-                    && keys::split(&next.key()).0 == keys::split(&spot.key()).0;
-            if joins {
-                // By chance and weight: or spots would creep towards small keys.
-                if rand::random_range(0..=next.uses() + spot.uses()) < next.uses() {
-                    std::mem::swap(&mut next.0, &mut spot.0);
-                }
-                (spot.1, spot.2) = (spot.1 + next.1, spot.2 + next.2);
-            }
-            joins
-        });
-    }
-    spots.sort_by_key(|spot| std::cmp::Reverse(spot.uses()));
-    spots.truncate(SPOTS_MAX);
-    spots
-}
 
 /// The keys of a table or index, from the least that was used to the greatest, in even bands.
 pub struct Strip {
@@ -118,6 +76,7 @@ fn position(key: &[u8], (least, greatest): (&[u8], &[u8])) -> f64 {
 mod tests {
     use super::*;
     use crate::history::PERIODS;
+    use crate::key_samples::{SPOTS_MAX, condense};
 
     #[test]
     fn a_hot_key_is_a_bright_line_where_it_lies() {

@@ -10,7 +10,7 @@ use rutile_sql::catalog::meta;
 use rutile_sql::monitor::statements::BUCKET_ENDS;
 use serde::{Deserialize, Serialize};
 
-use crate::heat::{self, Spot};
+use crate::key_samples::{self, Spot};
 
 /// Of a ring.
 pub const SLOTS: u64 = 90;
@@ -83,7 +83,7 @@ impl Sample {
     pub fn bound(&mut self) {
         self.statements =
             costliest(std::mem::take(&mut self.statements), STATEMENTS_MAX).into_iter().collect();
-        self.spots = heat::condense(std::mem::take(&mut self.spots));
+        self.spots = key_samples::condense(std::mem::take(&mut self.spots));
     }
 
     pub fn per_second(&self, count: u64) -> f64 {

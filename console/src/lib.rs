@@ -7,12 +7,14 @@ mod charts;
 pub mod findings;
 mod heat;
 mod history;
+mod key_samples;
 mod keys;
 mod login;
 mod pages;
 mod recorder;
 mod servers;
 pub mod survey;
+mod timeout;
 mod units;
 
 use std::sync::{Arc, OnceLock};

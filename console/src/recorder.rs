@@ -15,9 +15,10 @@ use rutile_sql::monitor::statements::{PlanSample, Summary, Totals};
 use serde::{Deserialize, Serialize};
 
 use crate::Console;
-use crate::heat::Spot;
 use crate::history::{Cost, PERIODS, Sample};
-use crate::survey::{Survey, briefly};
+use crate::key_samples::Spot;
+use crate::survey::Survey;
+use crate::timeout::briefly;
 
 const TICK_S: u64 = PERIODS[0].slot_s;
 /// A description is written again after so long, or when its plan has changed.

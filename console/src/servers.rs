@@ -134,7 +134,7 @@ impl Entry {
 
     /// This server as it is now, then the others if the cluster answers.
     pub(crate) async fn all(console: &Console) -> Vec<Entry> {
-        let others = crate::survey::briefly(Entry::list(&console.instance.client)).await.unwrap_or_default();
+        let others = crate::timeout::briefly(Entry::list(&console.instance.client)).await.unwrap_or_default();
         let own = Entry::own(console, sessions(&console.instance, 0));
         let id = own.id;
         [own].into_iter().chain(others.into_iter().filter(|other| other.id != id)).collect()

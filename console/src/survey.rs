@@ -1,7 +1,6 @@
 //! How the processes of a cluster are, as far as they answer.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures::future::join_all;
 use rutile_client::Client;
@@ -13,16 +12,7 @@ use serde::de::DeserializeOwned;
 
 use crate::Console;
 use crate::servers::Entry;
-
-const TIMEOUT: Duration = Duration::from_secs(2);
-
-/// The answer of one who may be away.
-pub(crate) async fn briefly<T>(asked: impl Future<Output = Result<T, impl ToString>>) -> Result<T, String> {
-    tokio::time::timeout(TIMEOUT, asked)
-        .await
-        .map_err(|_| "no answer".to_owned())?
-        .map_err(|error| error.to_string())
-}
+use crate::timeout::briefly;
 
 async fn get<T: DeserializeOwned>(address: &str, path: &str) -> Result<T, String> {
     serde_json::from_value(briefly(http::call(address, "GET", path, None)).await?)

@@ -5,8 +5,9 @@ use rutile_client::Feature;
 use rutile_sql::Result;
 
 use super::Visit;
-use crate::heat::{self, Spot};
+use crate::heat;
 use crate::history::SLOTS;
+use crate::key_samples::Spot;
 use crate::{charts, keys, units};
 
 /// A key with such a part of its table's uses is named.

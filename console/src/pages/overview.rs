@@ -6,7 +6,7 @@ use rutile_sql::Result;
 use super::Visit;
 use crate::findings::{self, Level};
 use crate::history::Sample;
-use crate::survey::briefly;
+use crate::timeout::briefly;
 use crate::{charts, units};
 
 const CHARTS: [(&str, fn(&Sample) -> Option<f64>, fn(f64) -> String); 6] = [

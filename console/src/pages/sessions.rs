@@ -13,7 +13,7 @@ use rutile_sql::{Error, Result};
 use super::{Visit, table};
 use crate::keys;
 use crate::servers::{End, Entry, Session};
-use crate::survey::briefly;
+use crate::timeout::briefly;
 
 const ENDING: &str = "SUPER or CONNECTION_ADMIN";
 const SHOWN_MAX: usize = 100;

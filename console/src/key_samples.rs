@@ -1,0 +1,47 @@
+//! Sampled key accesses, and their reduction to a bounded number of hot spots.
+
+use serde::{Deserialize, Serialize};
+
+use crate::keys;
+
+/// Neighbours that together have less than such a part of a sample become one spot.
+const PARTS: u64 = 96;
+pub const SPOTS_MAX: usize = 256;
+
+/// A key in hexadecimal, and the reads and writes at it and near it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Spot(pub String, pub u64, pub u64);
+
+impl Spot {
+    pub fn key(&self) -> Vec<u8> {
+        hex::decode(&self.0).unwrap_or_default()
+    }
+
+    pub fn uses(&self) -> u64 {
+        self.1 + self.2
+    }
+}
+
+/// Few spots that say about the same; a hot key stays by itself.
+pub fn condense(mut spots: Vec<Spot>) -> Vec<Spot> {
+    let part = spots.iter().map(Spot::uses).sum::<u64>() / PARTS;
+    spots.sort_by(|a, b| a.0.cmp(&b.0));
+    for limit in [0, part] {
+        spots.dedup_by(|next, spot| {
+            let joins = next.0 == spot.0
+                || next.uses() + spot.uses() <= limit
+                    && keys::split(&next.key()).0 == keys::split(&spot.key()).0;
+            if joins {
+                // By chance and weight: or spots would creep towards small keys.
+                if rand::random_range(0..=next.uses() + spot.uses()) < next.uses() {
+                    std::mem::swap(&mut next.0, &mut spot.0);
+                }
+                (spot.1, spot.2) = (spot.1 + next.1, spot.2 + next.2);
+            }
+            joins
+        });
+    }
+    spots.sort_by_key(|spot| std::cmp::Reverse(spot.uses()));
+    spots.truncate(SPOTS_MAX);
+    spots
+}

@@ -1,0 +1,13 @@
+//! Timeout for requests to processes that may be down.
+
+use std::time::Duration;
+
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The answer of one who may be away.
+pub(crate) async fn briefly<T>(asked: impl Future<Output = Result<T, impl ToString>>) -> Result<T, String> {
+    tokio::time::timeout(TIMEOUT, asked)
+        .await
+        .map_err(|_| "no answer".to_owned())?
+        .map_err(|error| error.to_string())
+}
