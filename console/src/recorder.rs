@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use rutile_client::{Client, Feature};
 use rutile_net::now_ms;
-use rutile_proto::ids::StoreId;
 use rutile_sql::Result;
 use rutile_sql::catalog::meta;
 use rutile_sql::contained::contained;
@@ -172,7 +171,7 @@ async fn add_stores(sample: &mut Sample, survey: &Survey, client: &Client) {
         .map
         .stores
         .iter()
-        .filter_map(|store| StoreId::new(store.store.id))
+        .filter_map(|store| store.store.id.if_set())
         .filter(|_| client.has(Feature::KeySamples));
     let asked: Vec<_> = stores.map(|store| briefly(client.take_key_samples(store))).collect();
     let keys = futures::future::join_all(asked).await.into_iter().flatten().flatten();

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use futures::future::join_all;
 use rutile_client::Client;
 use rutile_net::{Vitals, bare, http, now_ms};
+use rutile_proto::ids::StoreId;
 use rutile_proto::release::Release;
 use rutile_sql::backup::log::Log;
 use serde::Deserialize;
@@ -29,7 +30,7 @@ pub struct Store {
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub struct StoreMeta {
-    pub id: u64,
+    pub id: StoreId,
     pub address: String,
     pub version: String,
     pub state_name: String,

@@ -119,7 +119,7 @@ impl Files<'_> {
         if self.open[family].is_none() {
             let (cf, options) = &self.options[family];
             let unique = NEXT.fetch_add(1, Ordering::Relaxed);
-            let temporary = self.dir.join(format!("{}-{unique}.{}.tmp", self.meta.region_id, cf.name()));
+            let temporary = self.dir.join(format!("{}-{unique}.{}.tmp", self.meta.region_id(), cf.name()));
             let writer = SstWriter::create(options, &temporary).map_err(|e| e.to_string())?;
             let range = Some(Range { start: key.clone(), end: Bytes::new() });
             let meta = SstMeta { cf_name: cf.name().to_owned(), range, ..self.meta.clone() };

@@ -11,6 +11,7 @@ use rutile_pd::schedule::operator::{Operator, Step};
 use rutile_pd::schedule::proposal::Goal;
 use rutile_pd::schedule::view::ClusterView;
 use rutile_pd::schedule::{builder, patrol};
+use rutile_proto::ids::{PeerId, StoreId};
 use rutile_proto::metapb::{Peer, PeerRole, Region, RegionEpoch, Store, StoreLabel, StoreState};
 use rutile_proto::pdpb::{PeerStats, RegionHeartbeatResponse, StoreStats};
 
@@ -92,7 +93,7 @@ impl Cluster {
     }
 
     fn set_state(&mut self, id: u64, state: StoreState) {
-        let mut meta = self.stores.get(id).unwrap().meta.clone();
+        let mut meta = self.stores.get(StoreId(id)).unwrap().meta.clone();
         meta.state = state as i32;
         self.stores.put(meta, self.now_ms);
     }
@@ -132,7 +133,7 @@ impl Cluster {
         let mut region = self.regions[&id].clone();
         region.pending_peers =
             region.meta.peers.iter().filter(|p| self.catching_up.contains_key(&p.id)).copied().collect();
-        let silent_s = |store: u64| (now_ms - self.stores.get(store).unwrap().heard_ms) / 1000;
+        let silent_s = |store: u64| (now_ms - self.stores.get(StoreId(store)).unwrap().heard_ms) / 1000;
         let down = region.meta.peers.iter().filter(|peer| self.dead.contains(&peer.store_id));
         region.down_peers =
             down.map(|p| PeerStats { peer: Some(*p), down_seconds: silent_s(p.store_id) }).collect();
@@ -161,7 +162,7 @@ impl Cluster {
             }
             let ids = self.next_id + 1..;
             self.next_id += 10;
-            if let Ok(steps) = builder::build(&view, &region, &proposal.goal, ids) {
+            if let Ok(steps) = builder::build(&view, &region, &proposal.goal, ids.map(PeerId)) {
                 let operator = Operator::new(&region, proposal.reason, proposal.kind, steps, self.now_ms);
                 self.operators += usize::from(self.controller.add(operator).is_ok());
             }
@@ -334,7 +335,7 @@ fn one_store_is_left_alone_and_more_stores_get_replicas() {
     assert_eq!(cluster.operators, 0, "nothing to do for one store");
     for (stores, replicas) in [(2, 2), (3, 3), (5, 3)] {
         for id in 2..=stores {
-            if cluster.stores.get(id).is_none() {
+            if cluster.stores.get(StoreId(id)).is_none() {
                 cluster.add_store(id, &[]);
             }
         }
@@ -359,7 +360,7 @@ fn replicas_are_spread_over_zones() {
         cluster.add_store(id, &[("zone", zone)]);
     }
     cluster.run_until_quiet();
-    let zone = |peer: &Peer| cluster.stores.get(peer.store_id).unwrap().meta.labels[0].value.clone();
+    let zone = |peer: &Peer| cluster.stores.get(peer.store_id()).unwrap().meta.labels[0].value.clone();
     for region in cluster.regions.values() {
         let zones: BTreeSet<String> = region.meta.peers.iter().map(zone).collect();
         assert_eq!(zones.len(), 3, "region {}: {:?}", region.meta.id, region.meta.peers);

@@ -40,10 +40,95 @@ macro_rules! id {
     };
 }
 
-id!(/** A region: one raft group over a range of keys. */ RegionId);
-id!(/** A peer: one replica of a region. */ PeerId);
-id!(/** A store: one process that holds peers. */ StoreId);
+/// Defines an id that, like its protobuf field, uses 0 for "not set".
+///
+/// Every `u64` is a valid value, so an id received from a client needs no validation: 0 is never allocated and fails lookups like any
+/// other unknown id. The id is formatted, parsed and serialized as the plain number.
+macro_rules! entity_id {
+    ($(#[$doc:meta])* $name:ident) => {
+        $(#[$doc])*
+        #[derive(
+            Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize,
+        )]
+        #[serde(transparent)]
+        pub struct $name(pub u64);
+
+        impl $name {
+            /// The value of an absent protobuf field.
+            pub const UNSET: Self = Self(0);
+
+            /// Returns the id, or `None` if it is [`Self::UNSET`].
+            #[must_use]
+            pub const fn if_set(self) -> Option<Self> {
+                if self.0 == 0 { None } else { Some(self) }
+            }
+
+            /// Returns the raw number, for protobuf messages, the Raft libraries and byte encodings.
+            #[must_use]
+            pub const fn get(self) -> u64 {
+                self.0
+            }
+        }
+
+        impl fmt::Display for $name {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                fmt::Display::fmt(&self.0, f)
+            }
+        }
+
+        impl fmt::Debug for $name {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                fmt::Debug::fmt(&self.0, f)
+            }
+        }
+
+        impl std::str::FromStr for $name {
+            type Err = std::num::ParseIntError;
+
+            fn from_str(text: &str) -> Result<Self, Self::Err> {
+                text.parse().map(Self)
+            }
+        }
+    };
+}
+
+entity_id!(/** A region: one raft group over a range of keys. */ RegionId);
+entity_id!(/** A peer: one replica of a region. */ PeerId);
+entity_id!(/** A store: one process that holds peers. */ StoreId);
 id!(/** A cluster; every request may carry it, a wrong one is refused. */ ClusterId);
+
+/// Adds to protobuf messages a typed getter named after each raw id field.
+macro_rules! id_getters {
+    ($($package:ident::$message:ident.$field:ident: $id:ident,)*) => {$(
+        impl crate::$package::$message {
+            #[doc = concat!("Returns `", stringify!($field), "` as a [`", stringify!($id), "`].")]
+            #[must_use]
+            pub const fn $field(&self) -> $id {
+                $id(self.$field)
+            }
+        }
+    )*};
+}
+
+id_getters! {
+    metapb::Region.id: RegionId,
+    metapb::Peer.id: PeerId,
+    metapb::Peer.store_id: StoreId,
+    metapb::Store.id: StoreId,
+    kvrpcpb::Context.region_id: RegionId,
+    kvrpcpb::LeaderInfo.region_id: RegionId,
+    kvrpcpb::LeaderInfo.peer_id: PeerId,
+    raft_serverpb::RaftMessage.region_id: RegionId,
+    raft_serverpb::StoreIdent.store_id: StoreId,
+    import_sstpb::SstMeta.region_id: RegionId,
+    pdpb::GetRegionByIdRequest.region_id: RegionId,
+    pdpb::GetStoreRequest.store_id: StoreId,
+    pdpb::StoreStats.store_id: StoreId,
+    pdpb::RegionHeartbeatResponse.region_id: RegionId,
+    pdpb::ScatterRegionRequest.region_id: RegionId,
+    pdpb::GetOperatorRequest.region_id: RegionId,
+    pdpb::ReportMinResolvedTsRequest.store_id: StoreId,
+}
 
 /// Bits of a timestamp below the milliseconds.
 pub const LOGICAL_BITS: u32 = 18;

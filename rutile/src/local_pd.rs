@@ -7,7 +7,7 @@ use futures::StreamExt;
 use futures::stream::{self, BoxStream};
 use rutile_kv::pd_client::{Error, PdClient, Result};
 use rutile_pd::PdService;
-use rutile_proto::ids::{ClusterId, Timestamp};
+use rutile_proto::ids::{ClusterId, RegionId, StoreId, Timestamp};
 use rutile_proto::pdpb::ErrorType;
 use rutile_proto::{metapb, pdpb};
 use tokio::sync::mpsc;
@@ -82,8 +82,8 @@ impl PdClient for LocalPd {
         check(self.0.put_store(request).await.map_err(failed)?.header)
     }
 
-    async fn get_store(&self, store_id: u64) -> Result<metapb::Store> {
-        let request = pdpb::GetStoreRequest { header: self.header(), store_id };
+    async fn get_store(&self, store_id: StoreId) -> Result<metapb::Store> {
+        let request = pdpb::GetStoreRequest { header: self.header(), store_id: store_id.get() };
         let response = self.0.get_store(request).await.map_err(failed)?;
         check(response.header)?;
         response.store.ok_or_else(|| Error::Refused(format!("store {store_id} not found")))
@@ -102,8 +102,12 @@ impl PdClient for LocalPd {
         located(self.0.get_region(request).await.map_err(failed)?)
     }
 
-    async fn get_region_by_id(&self, region_id: u64) -> Result<Located> {
-        let request = pdpb::GetRegionByIdRequest { header: self.header(), region_id, need_buckets: false };
+    async fn get_region_by_id(&self, region_id: RegionId) -> Result<Located> {
+        let request = pdpb::GetRegionByIdRequest {
+            header: self.header(),
+            region_id: region_id.get(),
+            need_buckets: false,
+        };
         located(self.0.get_region_by_id(request).await.map_err(failed)?)
     }
 

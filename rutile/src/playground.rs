@@ -10,7 +10,6 @@ use std::sync::Arc;
 use futures::future::{join_all, select_all};
 use rutile_client::Client;
 use rutile_kv::server::node::{self, Node};
-use rutile_proto::ids::StoreId;
 use tokio::net::TcpListener;
 
 use crate::config::PlaygroundConfig;
@@ -228,7 +227,7 @@ async fn start_stores(
 
 /// A client that calls placement driver and stores of this process directly.
 fn local_client(pd: &rutile_pd::Server, stores: &[Node]) -> Result<Client> {
-    let services = stores.iter().filter_map(|store| Some((StoreId::new(store.store_id())?, store.service())));
+    let services = stores.iter().filter_map(|store| Some((store.store_id().if_set()?, store.service())));
     let transport = LocalTransport::new(pd.service(), services);
     let transport = transport.ok_or_else(|| Error::Sql("the cluster has no id".into()))?;
     Ok(Client::new(Arc::new(transport)))

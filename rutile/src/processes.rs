@@ -92,7 +92,7 @@ pub async fn kv(args: &KvArgs) -> Result<()> {
     if let Some(status) = status {
         store.serve_status(listener(status)?).map_err(|error| store_error(&error))?;
     }
-    tracing::info!(%address, store = store.store_id(), cluster = store.cluster_id(), "the store is ready");
+    tracing::info!(%address, store = %store.store_id(), cluster = store.cluster_id(), "the store is ready");
     let failure = tokio::select! {
         () = signals.wait() => None,
         reason = store.failed() => Some(reason),

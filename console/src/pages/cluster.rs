@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use maud::{Markup, html};
 use rutile_proto::codec;
+use rutile_proto::ids::RegionId;
 use rutile_sql::catalog::model::InfoSchema;
 use rutile_sql::{Error, Result};
 
@@ -16,7 +17,7 @@ const REGIONS_PER_PAGE: i32 = 100;
 
 pub async fn page(visit: &Visit) -> Result<Markup> {
     let (client, schema) = (&visit.console.instance.client, visit.console.instance.catalog.snapshot());
-    let from = match visit.choices.show.parse().ok().and_then(rutile_proto::ids::RegionId::new) {
+    let from = match visit.choices.show.parse().ok().and_then(RegionId::if_set) {
         Some(last) => client.pd().region_by_id(last).await?.map(|last| last.region.end_key),
         None => None,
     };
@@ -33,7 +34,7 @@ pub async fn page(visit: &Visit) -> Result<Markup> {
                 td { (bound(&known.region.start_key, &schema)) }
                 td {
                     @for peer in &known.region.peers {
-                        @let leads = known.leader.is_some_and(|leader| leader.id == peer.id);
+                        @let leads = known.leader.is_some_and(|leader| leader.id() == peer.id());
                         span.chip.leads[leads] { "store " (peer.store_id) @if leads { ", leads" } }
                     }
                 }

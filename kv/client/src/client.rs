@@ -206,7 +206,7 @@ impl Client {
     /// nobody reads any more.
     pub async fn unsafe_destroy_range(&self, range: &KeyRange) -> Result<()> {
         for store in self.pd().all_stores().await? {
-            let Some(id) = StoreId::new(store.id) else { continue };
+            let Some(id) = store.id().if_set() else { continue };
             let request = UnsafeDestroyRangeRequest {
                 start_key: range.start.clone(),
                 end_key: range.end.clone(),

@@ -43,7 +43,7 @@ pub enum Error {
         message: String,
     },
     /// No region could serve the key before the back-off budget ran out.
-    #[error("region {region:?} unavailable: {message}")]
+    #[error("region {} unavailable: {message}", describe(.region))]
     RegionUnavailable {
         /// The last region tried.
         region: Option<RegionId>,
@@ -59,7 +59,7 @@ pub enum Error {
         message: String,
     },
     /// The request is larger than a store accepts; write less at once.
-    #[error("entry of {size_bytes} bytes is too large for region {region:?}")]
+    #[error("entry of {size_bytes} bytes is too large for region {}", describe(.region))]
     EntryTooLarge {
         /// The region.
         region: Option<RegionId>,
@@ -163,4 +163,9 @@ impl Error {
                 | Error::Aborted { .. }
         )
     }
+}
+
+/// Formats an optional region id for error messages.
+fn describe(region: &Option<RegionId>) -> String {
+    region.map_or_else(|| "None".to_owned(), |id| format!("Some(RegionId({id}))"))
 }

@@ -113,7 +113,7 @@ impl Client {
         let batches: Vec<WriteBatch> = pairs.chunks(BATCH_PAIRS).map(batch).collect();
         let transport = self.core.cluster.transport();
         let stores: Vec<StoreId> =
-            region.peers().iter().filter_map(|peer| StoreId::new(peer.store_id)).collect();
+            region.peers().iter().filter_map(|peer| peer.store_id().if_set()).collect();
         // One list for each store; the last one gets the original.
         let copies = std::iter::repeat_n(batches, stores.len());
         let writes = stores.iter().zip(copies).map(|(&store, batches)| {

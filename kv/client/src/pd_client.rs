@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use rutile_proto::ids::{RegionId, StoreId, Timestamp};
+use rutile_proto::ids::{PeerId, RegionId, StoreId, Timestamp};
 use rutile_proto::{metapb, pdpb};
 
 use crate::error::{Error, Result, TransportError};
@@ -77,7 +77,7 @@ impl PdClient {
         let response =
             call!(self, ScanRegions, ScanRegionsRequest { start_key: start, end_key: end, limit: limit });
         let known = |r: pdpb::Region| {
-            Some(RegionAndLeader { region: r.region?, leader: r.leader.filter(|p| p.id != 0) })
+            Some(RegionAndLeader { region: r.region?, leader: r.leader.filter(|p| p.id() != PeerId::UNSET) })
         };
         Ok(response.regions.into_iter().filter_map(known).collect())
     }
@@ -171,5 +171,5 @@ fn refusal(header: Option<&pdpb::ResponseHeader>) -> Result<()> {
 
 fn region_of(response: pdpb::GetRegionResponse) -> Option<RegionAndLeader> {
     let region = response.region?;
-    Some(RegionAndLeader { region, leader: response.leader.filter(|p| p.id != 0) })
+    Some(RegionAndLeader { region, leader: response.leader.filter(|p| p.id() != PeerId::UNSET) })
 }

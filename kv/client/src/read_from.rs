@@ -33,14 +33,16 @@ impl ReadFrom {
         if self == ReadFrom::Leader {
             return None;
         }
-        let leader = region.leader().id;
+        let leader = region.leader().id();
         let may = |peer: &&metapb::Peer| {
             let serves = !peer.is_witness && peer.role() != metapb::PeerRole::IncomingVoter;
-            serves && (self != ReadFrom::Follower || peer.id != leader) && !avoided.contains(peer.store_id)
+            serves
+                && (self != ReadFrom::Follower || peer.id() != leader)
+                && !avoided.contains(peer.store_id())
         };
         let count = region.peers().iter().filter(may).count();
         let chosen = region.peers().iter().filter(may).nth(rand::random_range(0..count.max(1)))?;
-        (chosen.id != leader || self == ReadFrom::Stale).then_some(chosen)
+        (chosen.id() != leader || self == ReadFrom::Stale).then_some(chosen)
     }
 
     /// What a request to such a peer says.
@@ -55,10 +57,10 @@ impl ReadFrom {
 
 /// Stores that did not answer lately.
 #[derive(Default)]
-pub(crate) struct Avoided(Mutex<HashMap<u64, Instant>>);
+pub(crate) struct Avoided(Mutex<HashMap<StoreId, Instant>>);
 
 impl Avoided {
-    fn contains(&self, store_id: u64) -> bool {
+    fn contains(&self, store_id: StoreId) -> bool {
         let mut stores = self.0.lock();
         match stores.get(&store_id) {
             Some(since) if since.elapsed() < AVOID => true,
@@ -71,7 +73,7 @@ impl Avoided {
     }
 
     pub(crate) fn add(&self, store: StoreId) {
-        self.0.lock().insert(store.get(), Instant::now());
+        self.0.lock().insert(store, Instant::now());
     }
 }
 
@@ -101,9 +103,9 @@ mod tests {
         assert_eq!(chosen(ReadFrom::Follower), [Some(1), Some(3)].into());
         assert_eq!(chosen(ReadFrom::Any), [None, Some(1), Some(3)].into());
         assert_eq!(chosen(ReadFrom::Stale), [Some(1), Some(2), Some(3)].into());
-        avoided.add(StoreId::new(1).unwrap());
+        avoided.add(StoreId(1));
         assert_eq!(chosen(ReadFrom::Follower), [Some(3)].into());
-        avoided.add(StoreId::new(3).unwrap());
+        avoided.add(StoreId(3));
         assert_eq!(chosen(ReadFrom::Follower), [None].into());
     }
 }

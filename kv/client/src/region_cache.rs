@@ -30,14 +30,15 @@ impl Region {
     /// `None` if the metadata lack what every region has.
     #[must_use]
     pub fn new(meta: metapb::Region, leader: Option<&metapb::Peer>) -> Option<Self> {
-        let id = RegionId::new(meta.id)?;
+        let id = meta.id().if_set()?;
         let epoch = meta.region_epoch?;
         if meta.peers.is_empty() {
             return None;
         }
         let first_voter =
             || meta.peers.iter().position(|p| p.role() == metapb::PeerRole::Voter && !p.is_witness);
-        let led_by = leader.and_then(|l| meta.peers.iter().position(|p| p.id == l.id)).or_else(first_voter);
+        let led_by =
+            leader.and_then(|l| meta.peers.iter().position(|p| p.id() == l.id())).or_else(first_voter);
         Some(Region { id, epoch, leader: AtomicUsize::new(led_by.unwrap_or(0)), meta })
     }
 
@@ -86,12 +87,12 @@ impl Region {
     /// The store of that peer.
     #[must_use]
     pub fn leader_store(&self) -> Option<StoreId> {
-        StoreId::new(self.leader().store_id)
+        self.leader().store_id().if_set()
     }
 
     /// Believes that `peer` leads; `false` if the region has no such peer.
     pub fn set_leader(&self, peer: &metapb::Peer) -> bool {
-        let position = self.meta.peers.iter().position(|p| p.id == peer.id);
+        let position = self.meta.peers.iter().position(|p| p.id() == peer.id());
         if let Some(i) = position {
             self.leader.store(i, Ordering::Relaxed);
         }
@@ -280,11 +281,11 @@ impl RegionCache {
     /// Takes the current regions that a store sent because `region` is out of date. Its store is believed to lead
     /// them. Answers whether anything new was learnt.
     pub fn on_epoch_not_match(&self, region: &Arc<Region>, current: Vec<metapb::Region>) -> bool {
-        let store_id = region.leader().store_id;
+        let store_id = region.leader().store_id();
         let mut map = self.map.write();
         let mut learnt = false;
         for meta in current {
-            let leader = meta.peers.iter().find(|p| p.store_id == store_id).copied();
+            let leader = meta.peers.iter().find(|p| p.store_id() == store_id).copied();
             let newer = |r: &Region| map.get_by_id(r.id()).is_none_or(|known| known.is_older_than(r));
             if let Some(new) = Region::new(meta, leader.as_ref()).filter(newer) {
                 learnt |= map.insert(new).is_some();
@@ -337,7 +338,7 @@ mod tests {
         assert_eq!(map.get_before(&[50]).unwrap().id().get(), 1);
         assert_eq!(map.get_before(&[51]).unwrap().id().get(), 2);
         assert_eq!(map.get_before(b"").unwrap().id().get(), 2);
-        map.remove(RegionId::new(2).unwrap());
+        map.remove(RegionId(2));
         assert!(map.get_before(b"").is_none());
         assert!(map.get_before(&[60]).is_none());
     }
@@ -346,16 +347,16 @@ mod tests {
     fn leaders_change() {
         let region =
             Region::new(meta(1, 1, 0, 0), Some(&metapb::Peer { id: 12, ..Default::default() })).unwrap();
-        assert_eq!(region.leader().store_id, 2);
+        assert_eq!(region.leader().store_id(), StoreId(2));
         assert!(region.set_leader(&metapb::Peer { id: 13, ..Default::default() }));
         assert!(!region.set_leader(&metapb::Peer { id: 99, ..Default::default() }));
-        assert_eq!(region.leader().store_id, 3);
+        assert_eq!(region.leader().store_id(), StoreId(3));
         assert!(region.try_next_peer());
-        assert_eq!(region.leader().store_id, 1);
+        assert_eq!(region.leader().store_id(), StoreId(1));
         // Many requests that fail together leave a store once.
-        let lost = StoreId::new(1).unwrap();
+        let lost = StoreId(1);
         assert!(region.leave_store(lost) && region.leave_store(lost) && region.leave_store(lost));
-        assert_eq!(region.leader().store_id, 2);
+        assert_eq!(region.leader().store_id(), StoreId(2));
     }
 
     proptest::proptest! {

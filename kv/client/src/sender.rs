@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use rutile_proto::ids::{ClusterId, RegionId, StoreId, Timestamp};
+use rutile_proto::ids::{ClusterId, PeerId, RegionId, StoreId, Timestamp};
 use rutile_proto::kvrpcpb::Context;
 use rutile_proto::{errorpb, metapb};
 
@@ -84,7 +84,7 @@ fn opened<R: StoreRpc>(
 /// Decides purely.
 fn react(error: &mut errorpb::Error) -> Reaction {
     if let Some(not_leader) = error.not_leader.as_mut() {
-        return match not_leader.leader.take().filter(|p| p.id != 0) {
+        return match not_leader.leader.take().filter(|p| p.id() != PeerId::UNSET) {
             Some(peer) => Reaction::SwitchLeader(peer),
             None => Reaction::NextPeer,
         };
@@ -263,7 +263,7 @@ impl Cluster {
         backoff: &mut Backoff,
     ) -> Result<Sent<R::Response>> {
         if let Some(peer) = from.choose(region, &self.avoided)
-            && let Some(store) = StoreId::new(peer.store_id)
+            && let Some(store) = peer.store_id().if_set()
         {
             let mut context = Context { peer: Some(*peer), ..region.context() };
             adjust(&mut context);

@@ -19,7 +19,7 @@ use dashmap::DashMap;
 use parking_lot::Mutex;
 use rutile_expr::store_plan::scan::{INDEX_ID_LEN, PREFIX_LEN, ScanSource, ScanSpec};
 use rutile_proto::codec;
-use rutile_proto::ids::Timestamp;
+use rutile_proto::ids::{RegionId, Timestamp};
 
 use super::block::Block;
 use super::column::Column;
@@ -37,7 +37,7 @@ const ROWS_MAX: usize = 2 * BATCH_ROWS_MAX;
 const SWEEP_PAUSE: Duration = Duration::from_secs(1);
 
 /// The part of a table or index that is in one region.
-type Key = (u64, Vec<u8>);
+type Key = (RegionId, Vec<u8>);
 
 /// What a store keeps of scans.
 #[derive(Debug)]
@@ -325,6 +325,6 @@ impl Scan<'_> {
             ScanSource::Rows => PREFIX_LEN,
             ScanSource::Entries(_) => PREFIX_LEN + INDEX_ID_LEN,
         };
-        Some((self.snapshot.region().id, self.first.start.get(..len)?.to_vec()))
+        Some((self.snapshot.region().id(), self.first.start.get(..len)?.to_vec()))
     }
 }

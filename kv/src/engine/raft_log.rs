@@ -11,6 +11,7 @@ use prost::Message as _;
 use protobuf::Message as _;
 use raft::eraftpb::{Entry, HardState};
 use raft_engine::{Command, LogBatch, MessageExt, ReadableSize, RecoveryMode};
+use rutile_proto::ids::RegionId;
 use rutile_proto::raft_serverpb::{RaftSnapshotData, RaftTruncatedState, StoreIdent};
 
 use super::raft_log_verify::{self, CleanMarker};
@@ -126,52 +127,52 @@ impl RaftLog {
 
     /// The store's identity.
     pub fn ident(&self) -> Result<Option<StoreIdent>> {
-        self.decoded(STORE_KEY_SPACE, IDENT_KEY)
+        self.decoded(RegionId(STORE_KEY_SPACE), IDENT_KEY)
     }
 
     /// A region's hard state.
-    pub fn hard_state(&self, region_id: u64) -> Result<Option<HardState>> {
-        self.with(|engine| engine.get_message(region_id, HARD_STATE_KEY))
+    pub fn hard_state(&self, region_id: RegionId) -> Result<Option<HardState>> {
+        self.with(|engine| engine.get_message(region_id.get(), HARD_STATE_KEY))
     }
 
     /// What was cut off a region's log.
-    pub fn truncated(&self, region_id: u64) -> Result<Option<RaftTruncatedState>> {
+    pub fn truncated(&self, region_id: RegionId) -> Result<Option<RaftTruncatedState>> {
         self.decoded(region_id, TRUNCATED_KEY)
     }
 
     /// The snapshot that is being applied to a region; its index and term are those of the truncated state.
-    pub fn applying(&self, region_id: u64) -> Result<Option<RaftSnapshotData>> {
+    pub fn applying(&self, region_id: RegionId) -> Result<Option<RaftSnapshotData>> {
         self.decoded(region_id, APPLYING_KEY)
     }
 
     /// All regions of which something is kept.
-    pub fn regions(&self) -> Result<Vec<u64>> {
+    pub fn regions(&self) -> Result<Vec<RegionId>> {
         let mut regions = self.with(|engine| Ok(engine.raft_groups()))?;
         regions.retain(|id| *id != STORE_KEY_SPACE);
-        Ok(regions)
+        Ok(regions.into_iter().map(RegionId).collect())
     }
 
     /// Index of the last entry.
-    pub fn last_index(&self, region_id: u64) -> Result<Option<u64>> {
-        self.with(|engine| Ok(engine.last_index(region_id)))
+    pub fn last_index(&self, region_id: RegionId) -> Result<Option<u64>> {
+        self.with(|engine| Ok(engine.last_index(region_id.get())))
     }
 
     /// One entry.
-    pub fn entry(&self, region_id: u64, index: u64) -> Result<Option<Entry>> {
-        self.with(|engine| engine.get_entry::<EntryCodec>(region_id, index))
+    pub fn entry(&self, region_id: RegionId, index: u64) -> Result<Option<Entry>> {
+        self.with(|engine| engine.get_entry::<EntryCodec>(region_id.get(), index))
     }
 
     /// The entries `[low, high)`, at least one and at most `bytes_max` bytes.
     pub fn entries(
         &self,
-        region_id: u64,
+        region_id: RegionId,
         low: u64,
         high: u64,
         bytes_max: Option<usize>,
     ) -> Result<Vec<Entry>> {
         let mut entries = Vec::new();
         self.with(|engine| {
-            engine.fetch_entries_to::<EntryCodec>(region_id, low, high, bytes_max, &mut entries)
+            engine.fetch_entries_to::<EntryCodec>(region_id.get(), low, high, bytes_max, &mut entries)
         })?;
         Ok(entries)
     }
@@ -188,12 +189,12 @@ impl RaftLog {
     }
 
     /// Removes files that hold nothing needed; returns the regions whose logs stand in the way.
-    pub fn purge(&self) -> Result<Vec<u64>> {
-        self.with(Logs::purge_expired_files)
+    pub fn purge(&self) -> Result<Vec<RegionId>> {
+        Ok(self.with(Logs::purge_expired_files)?.into_iter().map(RegionId).collect())
     }
 
-    fn decoded<M: prost::Message + Default>(&self, region_id: u64, key: &[u8]) -> Result<Option<M>> {
-        let Some(bytes) = self.with(|engine| Ok(engine.get(region_id, key)))? else { return Ok(None) };
+    fn decoded<M: prost::Message + Default>(&self, region_id: RegionId, key: &[u8]) -> Result<Option<M>> {
+        let Some(bytes) = self.with(|engine| Ok(engine.get(region_id.get(), key)))? else { return Ok(None) };
         let decoded = M::decode(&bytes[..]);
         decoded.map(Some).map_err(|e| Error::Corruption(format!("{}: {e}", self.dir.display())))
     }
@@ -226,40 +227,40 @@ impl RaftLogBatch {
     }
 
     /// Appends entries to a region's log, replacing what was there from the first of them on.
-    pub fn append(&mut self, region_id: u64, entries: &[Entry]) -> Result<()> {
-        Ok(self.batch.add_entries::<EntryCodec>(region_id, entries)?)
+    pub fn append(&mut self, region_id: RegionId, entries: &[Entry]) -> Result<()> {
+        Ok(self.batch.add_entries::<EntryCodec>(region_id.get(), entries)?)
     }
 
     /// Sets a region's hard state.
-    pub fn put_hard_state(&mut self, region_id: u64, state: &HardState) -> Result<()> {
+    pub fn put_hard_state(&mut self, region_id: RegionId, state: &HardState) -> Result<()> {
         let bytes = state.write_to_bytes().map_err(|e| Error::RaftLog(e.to_string()))?;
-        Ok(self.batch.put(region_id, HARD_STATE_KEY.to_vec(), bytes)?)
+        Ok(self.batch.put(region_id.get(), HARD_STATE_KEY.to_vec(), bytes)?)
     }
 
     /// Cuts a region's log off up to and including `truncated.index`.
-    pub fn truncate(&mut self, region_id: u64, truncated: &RaftTruncatedState) -> Result<()> {
+    pub fn truncate(&mut self, region_id: RegionId, truncated: &RaftTruncatedState) -> Result<()> {
         self.put_truncated(region_id, truncated)?;
-        self.batch.add_command(region_id, Command::Compact { index: truncated.index + 1 });
+        self.batch.add_command(region_id.get(), Command::Compact { index: truncated.index + 1 });
         Ok(())
     }
 
     /// Sets where a new region's log begins.
-    pub fn put_truncated(&mut self, region_id: u64, truncated: &RaftTruncatedState) -> Result<()> {
-        Ok(self.batch.put(region_id, TRUNCATED_KEY.to_vec(), truncated.encode_to_vec())?)
+    pub fn put_truncated(&mut self, region_id: RegionId, truncated: &RaftTruncatedState) -> Result<()> {
+        Ok(self.batch.put(region_id.get(), TRUNCATED_KEY.to_vec(), truncated.encode_to_vec())?)
     }
 
     /// Notes that a snapshot is being applied; with the truncated state this is all that a restart needs.
-    pub fn put_applying(&mut self, region_id: u64, snapshot: &RaftSnapshotData) -> Result<()> {
-        Ok(self.batch.put(region_id, APPLYING_KEY.to_vec(), snapshot.encode_to_vec())?)
+    pub fn put_applying(&mut self, region_id: RegionId, snapshot: &RaftSnapshotData) -> Result<()> {
+        Ok(self.batch.put(region_id.get(), APPLYING_KEY.to_vec(), snapshot.encode_to_vec())?)
     }
 
     /// The snapshot is applied and flushed.
-    pub fn delete_applying(&mut self, region_id: u64) {
-        self.batch.delete(region_id, APPLYING_KEY.to_vec());
+    pub fn delete_applying(&mut self, region_id: RegionId) {
+        self.batch.delete(region_id.get(), APPLYING_KEY.to_vec());
     }
 
     /// Removes everything of a region.
-    pub fn clean(&mut self, region_id: u64) {
-        self.batch.add_command(region_id, Command::Clean);
+    pub fn clean(&mut self, region_id: RegionId) {
+        self.batch.add_command(region_id.get(), Command::Clean);
     }
 }

@@ -10,7 +10,7 @@ use futures::future::ready;
 use futures::stream::{self, BoxStream, FuturesUnordered};
 use parking_lot::Mutex;
 use rutile_net::{Dial, root_cause};
-use rutile_proto::ids::{ClusterId, Timestamp};
+use rutile_proto::ids::{ClusterId, PeerId, RegionId, StoreId, Timestamp};
 use rutile_proto::pdpb::pd_client::PdClient as Stub;
 use rutile_proto::{metapb, pdpb};
 use tokio::sync::mpsc;
@@ -165,7 +165,7 @@ fn check(header: Option<pdpb::ResponseHeader>) -> Result<()> {
 }
 
 fn found(response: pdpb::GetRegionResponse) -> Option<(metapb::Region, Option<metapb::Peer>)> {
-    let leader = response.leader.filter(|p| p.id != 0);
+    let leader = response.leader.filter(|p| p.id() != PeerId::UNSET);
     response.region.map(|region| (region, leader))
 }
 
@@ -223,10 +223,10 @@ impl PdClient for GrpcPdClient {
         check(response.header)
     }
 
-    async fn get_store(&self, store_id: u64) -> Result<metapb::Store> {
+    async fn get_store(&self, store_id: StoreId) -> Result<metapb::Store> {
         let response = self
             .call(|mut stub, header| async move {
-                stub.get_store(pdpb::GetStoreRequest { header: Some(header), store_id }).await
+                stub.get_store(pdpb::GetStoreRequest { header: Some(header), store_id: store_id.get() }).await
             })
             .await?;
         check(response.header)?;
@@ -260,13 +260,17 @@ impl PdClient for GrpcPdClient {
 
     async fn get_region_by_id(
         &self,
-        region_id: u64,
+        region_id: RegionId,
     ) -> Result<Option<(metapb::Region, Option<metapb::Peer>)>> {
         let response = self
             .call(|mut stub, header| async move {
                 let header = Some(header);
-                stub.get_region_by_id(pdpb::GetRegionByIdRequest { header, region_id, need_buckets: false })
-                    .await
+                stub.get_region_by_id(pdpb::GetRegionByIdRequest {
+                    header,
+                    region_id: region_id.get(),
+                    need_buckets: false,
+                })
+                .await
             })
             .await?;
         check(response.header.clone())?;

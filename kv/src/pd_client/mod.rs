@@ -4,7 +4,7 @@ mod grpc;
 
 use async_trait::async_trait;
 use futures::stream::BoxStream;
-use rutile_proto::ids::{ClusterId, Timestamp};
+use rutile_proto::ids::{ClusterId, RegionId, StoreId, Timestamp};
 use rutile_proto::{metapb, pdpb};
 use tokio::sync::mpsc;
 
@@ -49,7 +49,7 @@ pub trait PdClient: Send + Sync + 'static {
     /// Registers or updates a store.
     async fn put_store(&self, store: metapb::Store) -> Result<()>;
     /// A store by its id.
-    async fn get_store(&self, store_id: u64) -> Result<metapb::Store>;
+    async fn get_store(&self, store_id: StoreId) -> Result<metapb::Store>;
     /// All stores that are not tombstones.
     async fn get_all_stores(&self) -> Result<Vec<metapb::Store>>;
     /// The region that holds a key (PD form), and its leader when known.
@@ -57,7 +57,7 @@ pub trait PdClient: Send + Sync + 'static {
     /// A region by its id, and its leader when known.
     async fn get_region_by_id(
         &self,
-        region_id: u64,
+        region_id: RegionId,
     ) -> Result<Option<(metapb::Region, Option<metapb::Peer>)>>;
     /// `count` fresh timestamps; returns the largest of them.
     async fn timestamps(&self, count: u32) -> Result<Timestamp>;

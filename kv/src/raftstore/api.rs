@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use rutile_proto::ids::Timestamp;
+use rutile_proto::ids::{RegionId, StoreId, Timestamp};
 use rutile_proto::{errorpb, kvrpcpb, metapb};
 
 use super::RegionSnapshot;
@@ -80,7 +80,7 @@ pub enum RegionEvent {
     /// among them.
     Split {
         /// The id that was split.
-        region_id: u64,
+        region_id: RegionId,
         /// All resulting regions.
         regions: Vec<Arc<metapb::Region>>,
         /// Of the leadership under which this store serves the region that was split, if it does.
@@ -180,20 +180,20 @@ pub trait RaftKv: Send + Sync + 'static {
     fn check(&self, ctx: &kvrpcpb::Context) -> RegionResult<(Arc<metapb::Region>, u64)>;
 
     /// A peer of this store as it is now; nobody is asked or woken.
-    fn peer_state(&self, region_id: u64) -> Option<PeerState>;
+    fn peer_state(&self, region_id: RegionId) -> Option<PeerState>;
 
     /// Returns once this store's peer of a region has applied an index.
-    async fn await_applied(&self, region_id: u64, index: u64) -> RegionResult<()>;
+    async fn await_applied(&self, region_id: RegionId, index: u64) -> RegionResult<()>;
 
     /// A snapshot of what the peer has applied, whether it leads or not. The caller knows why that is enough.
     fn local_snapshot(&self, ctx: &kvrpcpb::Context) -> RegionResult<RegionSnapshot>;
 
     /// Tells a watch (or nobody) of all changes of locks in a region from now on, in place of an earlier one. `false`: no such region.
-    fn watch_locks(&self, region_id: u64, watch: Option<Arc<dyn LockWatch>>) -> bool;
+    fn watch_locks(&self, region_id: RegionId, watch: Option<Arc<dyn LockWatch>>) -> bool;
 
     /// Tells a watch of all changes of records in a region from now on, in place of an earlier one. One that was not told before
     /// hears that it missed some. `false`: no such region.
-    fn watch_records(&self, region_id: u64, watch: Arc<dyn RecordWatch>) -> bool;
+    fn watch_records(&self, region_id: RegionId, watch: Arc<dyn RecordWatch>) -> bool;
 
     /// Whether what a watch knows may answer a read of the leader now: the lease holds, and it is the one that is told. Gives what counts reads.
     fn serves_from(&self, ctx: &kvrpcpb::Context, watch: &dyn RecordWatch) -> Option<Arc<Flow>>;
@@ -211,5 +211,5 @@ pub trait RaftKv: Send + Sync + 'static {
     fn observe(&self, observer: Arc<dyn RegionObserver>);
 
     /// The id of this store.
-    fn store_id(&self) -> u64;
+    fn store_id(&self) -> StoreId;
 }

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use crossbeam_channel::Sender;
 use parking_lot::RwLock;
 use prost::Message as _;
+use rutile_proto::ids::{PeerId, RegionId, StoreId};
 use rutile_proto::metapb;
 use rutile_proto::raft_serverpb::{RaftMessage, RegionLocalState};
 use tokio::sync::mpsc::UnboundedSender;
@@ -58,29 +59,29 @@ impl RaftRouter {
         Self { stores, engine: engine.downgrade() }
     }
 
-    pub(crate) fn send(&self, region_id: u64, msg: StoreMsg) {
-        let _ = self.stores[(region_id % self.stores.len() as u64) as usize].send(msg);
+    pub(crate) fn send(&self, region_id: RegionId, msg: StoreMsg) {
+        let _ = self.stores[(region_id.get() % self.stores.len() as u64) as usize].send(msg);
     }
 
     /// A raft message of another store.
     pub fn step(&self, message: RaftMessage) {
-        self.send(message.region_id, StoreMsg::Raft(Box::new(message)));
+        self.send(message.region_id(), StoreMsg::Raft(Box::new(message)));
     }
 
     /// A message to a peer was lost.
-    pub fn unreachable(&self, region_id: u64, peer_id: u64) {
+    pub fn unreachable(&self, region_id: RegionId, peer_id: PeerId) {
         self.send(region_id, StoreMsg::Unreachable { region_id, peer_id });
     }
 
     /// The connection to a store is gone.
-    pub fn store_unreachable(&self, store_id: u64) {
+    pub fn store_unreachable(&self, store_id: StoreId) {
         for store in &self.stores {
             let _ = store.send(StoreMsg::StoreUnreachable { store_id });
         }
     }
 
     /// A snapshot has arrived at a peer, or not.
-    pub fn snapshot_sent(&self, region_id: u64, peer_id: u64, arrived: bool) {
+    pub fn snapshot_sent(&self, region_id: RegionId, peer_id: PeerId, arrived: bool) {
         self.send(region_id, StoreMsg::SnapshotSent { region_id, peer_id, arrived });
     }
 
@@ -99,7 +100,7 @@ impl RaftRouter {
 
 /// Shared by all threads of a store.
 pub(crate) struct StoreContext {
-    pub(crate) store_id: u64,
+    pub(crate) store_id: StoreId,
     pub(crate) config: RaftConfig,
     pub(crate) engine: Engine,
     pub(crate) raft_log: RaftLog,
@@ -135,12 +136,12 @@ impl StoreContext {
         publish();
     }
 
-    pub(crate) fn store_of(&self, region_id: u64) -> &Sender<StoreMsg> {
-        &self.stores[(region_id % self.stores.len() as u64) as usize]
+    pub(crate) fn store_of(&self, region_id: RegionId) -> &Sender<StoreMsg> {
+        &self.stores[(region_id.get() % self.stores.len() as u64) as usize]
     }
 
-    pub(crate) fn applier_of(&self, region_id: u64) -> &Sender<ApplyMsg> {
-        &self.appliers[(region_id % self.appliers.len() as u64) as usize]
+    pub(crate) fn applier_of(&self, region_id: RegionId) -> &Sender<ApplyMsg> {
+        &self.appliers[(region_id.get() % self.appliers.len() as u64) as usize]
     }
 
     /// Whether there is room for a write; one that is urgent may use most of what is kept in reserve.
@@ -151,7 +152,7 @@ impl StoreContext {
     }
 
     /// What the engine says of a region; `None` when it knows nothing of it, or has failed.
-    pub(crate) fn state_of(&self, region_id: u64) -> Option<RegionLocalState> {
+    pub(crate) fn state_of(&self, region_id: RegionId) -> Option<RegionLocalState> {
         match self.engine.get(Cf::Raft, &keys::region_state(region_id)) {
             Ok(state) => state.map(|state| RegionLocalState::decode(state).unwrap_or_default()),
             Err(error) => {
@@ -161,12 +162,12 @@ impl StoreContext {
         }
     }
 
-    pub(crate) fn heartbeat(&self, region_id: u64) {
+    pub(crate) fn heartbeat(&self, region_id: RegionId) {
         let _ = self.pd.send(PdEvent::Heartbeat { region_id });
     }
 
     /// This store's peer of a region.
     pub(crate) fn own_peer<'a>(&self, region: &'a metapb::Region) -> Option<&'a metapb::Peer> {
-        region.peers.iter().find(|p| p.store_id == self.store_id)
+        region.peers.iter().find(|p| p.store_id() == self.store_id)
     }
 }

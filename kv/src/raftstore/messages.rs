@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raft::eraftpb::{ConfChangeType, ConfChangeV2, Message};
+use rutile_proto::ids::{PeerId, RegionId, StoreId};
 use rutile_proto::raft_serverpb::{MergeState, RaftMessage, RaftSnapshotData};
 use rutile_proto::{errorpb, metapb};
 
@@ -39,20 +40,20 @@ pub(crate) enum StoreMsg {
     Written,
     /// Propose an entry. `term`: of the leadership under which the request was checked.
     Propose {
-        region_id: u64,
+        region_id: RegionId,
         term: u64,
         data: Vec<u8>,
         callback: Callback,
     },
     /// Confirm the leadership.
     ReadIndex {
-        region_id: u64,
+        region_id: RegionId,
         at: Duration,
         callback: ReadCallback,
     },
     /// Tell when an index is applied.
     AwaitApplied {
-        region_id: u64,
+        region_id: RegionId,
         index: u64,
         callback: ReadCallback,
     },
@@ -60,23 +61,23 @@ pub(crate) enum StoreMsg {
     Raft(Box<RaftMessage>),
     /// From an apply thread.
     Applied {
-        region_id: u64,
+        region_id: RegionId,
         results: Vec<ExecResult>,
     },
     /// Cut the log off up to an index (which is applied and flushed); `force`: even if a follower still needs it.
     Truncate {
-        region_id: u64,
+        region_id: RegionId,
         index: u64,
         force: bool,
     },
     /// Hand the leadership to a peer.
     TransferLeader {
-        region_id: u64,
+        region_id: RegionId,
         peer: metapb::Peer,
     },
     /// Change the members: none leaves a joint configuration, one is a simple change, more are a joint one.
     ChangePeers {
-        region_id: u64,
+        region_id: RegionId,
         epoch: Option<metapb::RegionEpoch>,
         changes: Vec<(ConfChangeType, metapb::Peer)>,
         callback: AdminCallback,
@@ -89,77 +90,77 @@ pub(crate) enum StoreMsg {
     },
     /// A message to a peer was lost.
     Unreachable {
-        region_id: u64,
-        peer_id: u64,
+        region_id: RegionId,
+        peer_id: PeerId,
     },
     /// The connection to a store is gone.
     StoreUnreachable {
-        store_id: u64,
+        store_id: StoreId,
     },
     /// A snapshot has arrived at a peer, or not.
     SnapshotSent {
-        region_id: u64,
-        peer_id: u64,
+        region_id: RegionId,
+        peer_id: PeerId,
         arrived: bool,
     },
     /// All that was applied is on disk: a received snapshot may be given to raft.
     Settled {
-        region_id: u64,
+        region_id: RegionId,
         from: metapb::Peer,
         message: Box<Message>,
     },
     /// A snapshot's data is in the engine and flushed.
     SnapshotApplied {
-        region_id: u64,
+        region_id: RegionId,
     },
     /// A peer's data is gone and its tombstone flushed.
     Cleared {
-        region_id: u64,
+        region_id: RegionId,
     },
     /// Merge a region into a neighbour.
     PrepareMerge {
-        region_id: u64,
+        region_id: RegionId,
         epoch: Option<metapb::RegionEpoch>,
         target: metapb::Region,
         callback: AdminCallback,
     },
     /// The source of a merge is ready on this store: propose the merge to the target, if it leads.
     CommitMerge {
-        region_id: u64,
+        region_id: RegionId,
         commit: CommitMergeCommand,
     },
     /// The target of a merge waits for the source on this store.
     CatchUp {
-        region_id: u64,
-        target_id: u64,
+        region_id: RegionId,
+        target_id: RegionId,
         commit: CommitMergeCommand,
     },
     /// The region was merged into another.
     Merged {
-        region_id: u64,
+        region_id: RegionId,
         tombstone: metapb::Region,
     },
     /// Other stores have merged the region, and nobody here waits for it.
     EndMerged {
-        region_id: u64,
+        region_id: RegionId,
     },
     /// What the next entry needs is not on this store (the source of a merge, a table file): only a snapshot helps.
     NeedsSnapshot {
-        region_id: u64,
+        region_id: RegionId,
     },
     /// Let all peers of a region compare their data.
     CheckConsistency {
-        region_id: u64,
+        region_id: RegionId,
     },
     /// The checksum of a peer's data as of an index.
     Hashed {
-        region_id: u64,
+        region_id: RegionId,
         index: u64,
         hash: u64,
     },
     /// Somebody wants something of a peer that may be asleep.
     WakeUp {
-        region_id: u64,
+        region_id: RegionId,
     },
     Stop,
 }
@@ -194,7 +195,7 @@ pub(crate) enum ExecResult {
 pub(crate) enum RegionTask {
     /// Write all that was applied to disk; then a snapshot may be taken over.
     Settle {
-        region_id: u64,
+        region_id: RegionId,
         from: metapb::Peer,
         message: Box<Message>,
     },
@@ -209,7 +210,7 @@ pub(crate) enum RegionTask {
 
 /// A snapshot whose files are complete.
 pub(crate) struct SnapshotTask {
-    pub(crate) region_id: u64,
+    pub(crate) region_id: RegionId,
     pub(crate) data: RaftSnapshotData,
     pub(crate) index: u64,
     pub(crate) term: u64,
@@ -228,7 +229,7 @@ pub(crate) struct HashTask {
 
 /// A peer that is gone.
 pub(crate) struct ClearTask {
-    pub(crate) region_id: u64,
+    pub(crate) region_id: RegionId,
     /// The data belongs to another region now.
     pub(crate) keep_data: bool,
     /// Its region in the epoch in which the peer was no longer a member.
@@ -242,9 +243,9 @@ pub(crate) struct ClearTask {
 /// Something the placement driver should know.
 pub(crate) enum PdEvent {
     /// Send a heartbeat for this region now.
-    Heartbeat { region_id: u64 },
+    Heartbeat { region_id: RegionId },
     /// A split is done; in key order.
     Split { regions: Vec<Arc<metapb::Region>> },
     /// A peer has had no leader for long: is it still a member?
-    IsMember { region_id: u64, peer: metapb::Peer },
+    IsMember { region_id: RegionId, peer: metapb::Peer },
 }

@@ -13,6 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dashmap::DashMap;
 use parking_lot::{Mutex, RwLock};
+use rutile_proto::ids::{PeerId, RegionId, StoreId};
 use rutile_proto::{errorpb, key, kvrpcpb, metapb};
 
 use super::api::{LockWatch, RecordWatch, RegionResult};
@@ -38,7 +39,7 @@ pub(crate) struct Published {
 
 /// A peer of this store, shared by all threads.
 pub(crate) struct RegionHandle {
-    pub(crate) region_id: u64,
+    pub(crate) region_id: RegionId,
     pub(crate) peer: metapb::Peer,
     published: RwLock<Arc<Published>>,
     applied_index: AtomicU64,
@@ -110,7 +111,7 @@ impl RegionHandle {
             region: Arc::clone(&region),
         };
         Self {
-            region_id: region.id,
+            region_id: region.id(),
             peer,
             published: RwLock::new(Arc::new(published)),
             applied_index: AtomicU64::new(applied.0),
@@ -130,8 +131,8 @@ impl RegionHandle {
         }
     }
 
-    pub(crate) fn peer_id(&self) -> u64 {
-        self.peer.id
+    pub(crate) fn peer_id(&self) -> PeerId {
+        self.peer.id()
     }
 
     pub(crate) fn published(&self) -> Arc<Published> {
@@ -171,17 +172,17 @@ impl RegionHandle {
 
 /// All regions of a store.
 pub(crate) struct Registry {
-    store_id: u64,
+    store_id: StoreId,
     clock: Clock,
-    regions: DashMap<u64, Arc<RegionHandle>, ahash::RandomState>,
+    regions: DashMap<RegionId, Arc<RegionHandle>, ahash::RandomState>,
     /// Data form of the end key → region.
-    ranges: RwLock<BTreeMap<Vec<u8>, u64>>,
+    ranges: RwLock<BTreeMap<Vec<u8>, RegionId>>,
     /// Data ranges whose contents are being replaced or removed, by region.
-    reserved: Mutex<Vec<(u64, Bytes, Bytes)>>,
+    reserved: Mutex<Vec<(RegionId, Bytes, Bytes)>>,
 }
 
 impl Registry {
-    pub(crate) fn new(store_id: u64, clock: Clock) -> Self {
+    pub(crate) fn new(store_id: StoreId, clock: Clock) -> Self {
         Self {
             store_id,
             clock,
@@ -191,7 +192,7 @@ impl Registry {
         }
     }
 
-    pub(crate) fn get(&self, region_id: u64) -> Option<Arc<RegionHandle>> {
+    pub(crate) fn get(&self, region_id: RegionId) -> Option<Arc<RegionHandle>> {
         self.regions.get(&region_id).map(|h| Arc::clone(&h))
     }
 
@@ -214,20 +215,20 @@ impl Registry {
 
     /// Whether a range touches that of a region of this store, or one that is being replaced or removed. `except` does not count, nor
     /// what was merged into it.
-    pub(crate) fn overlaps(&self, start: &[u8], end: &[u8], except: u64) -> bool {
+    pub(crate) fn overlaps(&self, start: &[u8], end: &[u8], except: RegionId) -> bool {
         let ranges = self.ranges.read();
         let counts = |handle: &RegionHandle| {
-            handle.region_id != except && self.merged_at_last(handle).is_none_or(|m| m.target.id != except)
+            handle.region_id != except && self.merged_at_last(handle).is_none_or(|m| m.target.id() != except)
         };
         self.overlaps_locked(&ranges, &self.reserved.lock(), (start, end), except, counts)
     }
 
     fn overlaps_locked(
         &self,
-        ranges: &BTreeMap<Vec<u8>, u64>,
-        reserved: &[(u64, Bytes, Bytes)],
+        ranges: &BTreeMap<Vec<u8>, RegionId>,
+        reserved: &[(RegionId, Bytes, Bytes)],
         (start, end): (&[u8], &[u8]),
-        except: u64,
+        except: RegionId,
         counts: impl Fn(&RegionHandle) -> bool,
     ) -> bool {
         let (from, to) = (key::data_key(start), key::data_end_key(end));
@@ -248,7 +249,7 @@ impl Registry {
     }
 
     /// Keeps a range free of other regions until [`Registry::unreserve`]. `false` when another region is there already.
-    pub(crate) fn reserve(&self, region_id: u64, start: &[u8], end: &[u8]) -> bool {
+    pub(crate) fn reserve(&self, region_id: RegionId, start: &[u8], end: &[u8]) -> bool {
         let ranges = self.ranges.write();
         let mut reserved = self.reserved.lock();
         let others = |handle: &RegionHandle| handle.region_id != region_id;
@@ -265,7 +266,7 @@ impl Registry {
         let merged_of = |handle: &RegionHandle| handle.merged.lock().as_deref().cloned();
         let mut last = merged_of(handle)?;
         for _ in 0..STEPS_MAX {
-            let next = self.get(last.target.id).and_then(|target| merged_of(&target));
+            let next = self.get(last.target.id()).and_then(|target| merged_of(&target));
             match next.filter(|next| next.version() > last.version()) {
                 Some(next) => last = next,
                 None => break,
@@ -275,7 +276,7 @@ impl Registry {
     }
 
     /// Regions in a range that other stores have merged, and into what at last.
-    pub(crate) fn merged_in(&self, start: &[u8], end: &[u8]) -> Vec<(u64, Merged)> {
+    pub(crate) fn merged_in(&self, start: &[u8], end: &[u8]) -> Vec<(RegionId, Merged)> {
         let overlaps = |h: &RegionHandle| {
             let region = Arc::clone(&h.published().region);
             let (from, to) = data_range(&region);
@@ -290,12 +291,12 @@ impl Registry {
 
     /// The reserved ranges.
     #[cfg(test)]
-    pub(crate) fn reserved(&self) -> Vec<(u64, Bytes, Bytes)> {
+    pub(crate) fn reserved(&self) -> Vec<(RegionId, Bytes, Bytes)> {
         self.reserved.lock().clone()
     }
 
     /// Lets other regions have a region's reserved ranges.
-    pub(crate) fn unreserve(&self, region_id: u64) {
+    pub(crate) fn unreserve(&self, region_id: RegionId) {
         self.reserved.lock().retain(|(id, ..)| *id != region_id);
     }
 
@@ -317,7 +318,7 @@ impl Registry {
 
     /// In key order.
     pub(crate) fn all(&self) -> Vec<Arc<RegionHandle>> {
-        let ids: Vec<u64> = self.ranges.read().values().copied().collect();
+        let ids: Vec<RegionId> = self.ranges.read().values().copied().collect();
         ids.into_iter().filter_map(|id| self.get(id)).collect()
     }
 
@@ -335,7 +336,7 @@ impl Registry {
         const SIBLINGS_MAX: u64 = 16;
         let mut found = vec![region.clone()];
         let newer = region.region_epoch.unwrap_or_default().version.saturating_sub(version);
-        let ids: Vec<u64> = {
+        let ids: Vec<RegionId> = {
             let ranges = self.ranges.read();
             let before = ranges.range(..key::data_end_key(&region.end_key)).rev();
             before.take(newer.min(SIBLINGS_MAX) as usize).map(|(_, id)| *id).collect()
@@ -346,7 +347,8 @@ impl Registry {
 
     /// Finds the addressed region and checks the request against it, in TiKV's order.
     pub(crate) fn check(&self, ctx: &kvrpcpb::Context) -> RegionResult<(Arc<RegionHandle>, Arc<Published>)> {
-        let handle = self.get(ctx.region_id).ok_or_else(|| region_error::region_not_found(ctx.region_id))?;
+        let handle =
+            self.get(ctx.region_id()).ok_or_else(|| region_error::region_not_found(ctx.region_id()))?;
         let published = handle.published();
         self.check_published(ctx, &handle, &published)?;
         Ok((handle, published))
@@ -359,21 +361,21 @@ impl Registry {
         published: &Published,
     ) -> Result<(), errorpb::Error> {
         if let Some(peer) = &ctx.peer {
-            if peer.store_id != self.store_id {
-                return Err(region_error::store_not_match(peer.store_id, self.store_id));
+            if peer.store_id() != self.store_id {
+                return Err(region_error::store_not_match(peer.store_id(), self.store_id));
             }
-            if peer.id != handle.peer.id {
-                return Err(region_error::mismatch_peer_id(peer.id, handle.peer.id));
+            if peer.id() != handle.peer.id() {
+                return Err(region_error::mismatch_peer_id(peer.id(), handle.peer.id()));
             }
         }
         if !published.is_leader && !ctx.replica_read && !ctx.stale_read {
-            return Err(region_error::not_leader(ctx.region_id, published.leader));
+            return Err(region_error::not_leader(ctx.region_id(), published.leader));
         }
         if ctx.term != 0 && published.term > ctx.term + 1 {
             return Err(region_error::stale_command());
         }
         self.check_version(ctx.region_epoch.unwrap_or_default().version, &published.region)?;
-        if published.merging { Err(region_error::merging(ctx.region_id)) } else { Ok(()) }
+        if published.merging { Err(region_error::merging(ctx.region_id())) } else { Ok(()) }
     }
 
     /// Whether a request's epoch is that of the region.
@@ -381,7 +383,7 @@ impl Registry {
         if version == region.region_epoch.unwrap_or_default().version {
             return Ok(());
         }
-        Err(region_error::epoch_not_match(region.id, self.current_regions(region, version)))
+        Err(region_error::epoch_not_match(region.id(), self.current_regions(region, version)))
     }
 
     /// Whether the peer may serve reads of its leadership without asking others.
@@ -461,7 +463,7 @@ mod tests {
 
     #[test]
     fn checks_come_in_order() {
-        let registry = Registry::new(1, Clock::system());
+        let registry = Registry::new(StoreId(1), Clock::system());
         let r = region(1, "", "", 3);
         let handle = leading(&registry, Arc::clone(&r));
         let good = ctx(&r);
@@ -497,7 +499,7 @@ mod tests {
 
     #[test]
     fn ranges_follow_splits_and_siblings_are_told() {
-        let registry = Registry::new(1, Clock::system());
+        let registry = Registry::new(StoreId(1), Clock::system());
         let parent = leading(&registry, region(1, "", "", 1));
         let new = Published {
             region: region(1, "m", "", 2),
@@ -508,9 +510,9 @@ mod tests {
         };
         registry.publish(&parent, new);
         leading(&registry, region(2, "", "m", 2));
-        assert_eq!(registry.by_key(b"a").unwrap().region_id, 2);
-        assert_eq!(registry.by_key(b"m").unwrap().region_id, 1);
-        assert_eq!(registry.by_key(b"").unwrap().region_id, 2);
+        assert_eq!(registry.by_key(b"a").unwrap().region_id, RegionId(2));
+        assert_eq!(registry.by_key(b"m").unwrap().region_id, RegionId(1));
+        assert_eq!(registry.by_key(b"").unwrap().region_id, RegionId(2));
         let error = registry.check_version(1, &parent.published().region).unwrap_err();
         let ids: Vec<u64> = error.epoch_not_match.unwrap().current_regions.iter().map(|r| r.id).collect();
         assert_eq!(ids, [1, 2]);
@@ -519,7 +521,7 @@ mod tests {
 
     #[test]
     fn leases_need_leadership_and_an_applied_entry_of_the_term() {
-        let registry = Registry::new(1, Clock::system());
+        let registry = Registry::new(StoreId(1), Clock::system());
         let handle = leading(&registry, region(1, "", "", 1));
         assert!(!registry.lease_holds(&handle, &handle.published()));
         registry.lease_forever(&handle);

@@ -4,6 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 
 use raft::eraftpb::Entry;
+use rutile_proto::ids::RegionId;
 
 /// Something wrong that a test does to the product, to see whether the simulation notices.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,7 +21,7 @@ pub(crate) enum Bug {
 pub(crate) struct Crash;
 
 /// What was applied at an index of a region: term and checksum.
-type AppliedLog = BTreeMap<(u64, u64), (u64, u64)>;
+type AppliedLog = BTreeMap<(RegionId, u64), (u64, u64)>;
 
 thread_local! {
     static EDGES: Cell<u64> = const { Cell::new(0) };
@@ -55,7 +56,7 @@ pub(crate) fn is_planted(bug: Bug) -> bool {
 }
 
 /// An entry is applied: all peers must apply the same one.
-pub(crate) fn on_apply(region_id: u64, entry: &Entry) {
+pub(crate) fn on_apply(region_id: RegionId, entry: &Entry) {
     APPLIED.with_borrow_mut(|log| {
         let Some(log) = log else { return };
         let mut digest = crc64fast::Digest::new();

@@ -59,7 +59,7 @@ fn system_clock() -> u64 {
 
 fn key_not_in_region(key: &Bytes, region: &metapb::Region) -> Error {
     errorpb::Error {
-        message: format!("key not in region {}", region.id),
+        message: format!("key not in region {}", region.id()),
         key_not_in_region: Some(errorpb::KeyNotInRegion {
             key: key.clone(),
             region_id: region.id,

@@ -21,7 +21,7 @@ use rutile_proto::deadlock::deadlock_server::{Deadlock, DeadlockServer};
 use rutile_proto::deadlock::{
     DeadlockRequest, DeadlockRequestType, DeadlockResponse, WaitForEntriesRequest, WaitForEntriesResponse,
 };
-use rutile_proto::ids::Timestamp;
+use rutile_proto::ids::{RegionId, StoreId, Timestamp};
 use rutile_proto::kvrpcpb::{self, WaitForEntry};
 use rutile_proto::metapb::StoreState;
 use tokio::sync::{mpsc, watch};
@@ -55,19 +55,19 @@ const KEEP_ALIVE: Duration = Duration::from_secs(1);
 enum Role {
     /// This store, for one leadership.
     Own {
-        region_id: u64,
+        region_id: RegionId,
         term: u64,
     },
     /// Another store.
-    Other(u64),
+    Other(StoreId),
     Unknown,
 }
 
 fn role(raft: &dyn RaftKv) -> Role {
     let region = raft.region_of_key(b"");
-    match region.and_then(|region| raft.peer_state(region.id)) {
-        Some(state) if state.is_leader => Role::Own { region_id: state.region.id, term: state.term },
-        Some(state) => state.leader.map_or(Role::Unknown, |leader| Role::Other(leader.store_id)),
+    match region.and_then(|region| raft.peer_state(region.id())) {
+        Some(state) if state.is_leader => Role::Own { region_id: state.region.id(), term: state.term },
+        Some(state) => state.leader.map_or(Role::Unknown, |leader| Role::Other(leader.store_id())),
         None => Role::Unknown,
     }
 }
@@ -257,7 +257,7 @@ pub fn start(
     (DeadlockServer::new(service), tasks)
 }
 
-async fn dial(pd: &dyn PdClient, store_id: u64) -> Result<DeadlockClient<Channel>, String> {
+async fn dial(pd: &dyn PdClient, store_id: StoreId) -> Result<DeadlockClient<Channel>, String> {
     let store = pd.get_store(store_id).await.map_err(|e| e.to_string())?;
     let endpoint = rutile_net::endpoint(&store.address).map_err(|e| e.to_string())?;
     let endpoint = endpoint
@@ -294,8 +294,8 @@ impl DetectorLink {
             Role::Other(store_id) => self.there(store_id).await,
             // This store has no peer of that region, or that one knows no leader.
             Role::Unknown => match self.pd.get_region(b"").await {
-                Ok(Some((_, Some(leader)))) if leader.store_id != self.raft.store_id() => {
-                    self.there(leader.store_id).await
+                Ok(Some((_, Some(leader)))) if leader.store_id() != self.raft.store_id() => {
+                    self.there(leader.store_id()).await
                 }
                 _ => Ended::Again,
             },
@@ -339,7 +339,7 @@ impl DetectorLink {
     }
 
     /// Another store is the detector.
-    async fn there(&mut self, store_id: u64) -> Ended {
+    async fn there(&mut self, store_id: StoreId) -> Ended {
         let Ok(mut client) = dial(&*self.pd, store_id).await else { return Ended::Again };
         let (tx, rx) = mpsc::channel(QUEUE_MAX);
         // The answer's head comes with the first request at the latest.
@@ -388,10 +388,10 @@ impl DetectorLink {
 
 /// Makes sure that circles are there before anybody is aborted for them.
 struct Confirmer {
-    store_id: u64,
+    store_id: StoreId,
     pd: Arc<dyn PdClient>,
     lock_wait: LockWait,
-    clients: HashMap<u64, DeadlockClient<Channel>>,
+    clients: HashMap<StoreId, DeadlockClient<Channel>>,
 }
 
 /// Waits seen on all stores that existed at one moment.
@@ -437,17 +437,17 @@ impl Confirmer {
         take(self.lock_wait.edges(|| ()));
         let stores = self.pd.get_all_stores().await.unwrap_or_default();
         let others =
-            stores.into_iter().filter(|s| s.id != self.store_id && s.state() != StoreState::Tombstone);
+            stores.into_iter().filter(|s| s.id() != self.store_id && s.state() != StoreState::Tombstone);
         let mut asked = Vec::new();
         for store in others {
-            let client = match self.clients.get(&store.id) {
+            let client = match self.clients.get(&store.id()) {
                 Some(client) => client.clone(),
-                None => match dial(&*self.pd, store.id).await {
-                    Ok(client) => self.clients.entry(store.id).or_insert(client).clone(),
+                None => match dial(&*self.pd, store.id()).await {
+                    Ok(client) => self.clients.entry(store.id()).or_insert(client).clone(),
                     Err(_) => continue,
                 },
             };
-            asked.push(ask(store.id, client));
+            asked.push(ask(store.id(), client));
         }
         for (store_id, answer) in futures::future::join_all(asked).await {
             match answer {
@@ -485,7 +485,7 @@ impl Confirmer {
     }
 }
 
-async fn ask(store_id: u64, mut client: DeadlockClient<Channel>) -> (u64, Option<Vec<WaitForEntry>>) {
+async fn ask(store_id: StoreId, mut client: DeadlockClient<Channel>) -> (StoreId, Option<Vec<WaitForEntry>>) {
     let asked = tokio::time::timeout(CALL_TIMEOUT, client.get_wait_for_entries(WaitForEntriesRequest {}));
     let answer = asked.await.ok().and_then(Result::ok);
     (store_id, answer.map(|answer| answer.into_inner().entries))

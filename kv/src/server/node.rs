@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use rutile_net::{Door, Vitals};
 use rutile_proto::deadlock::deadlock_server::DeadlockServer;
 use rutile_proto::health::health_server::HealthServer;
+use rutile_proto::ids::StoreId;
 use rutile_proto::metapb;
 use rutile_proto::raft_serverpb::{Done, RaftMessage, SnapshotChunk};
 use rutile_proto::release::Release;
@@ -120,7 +121,7 @@ impl Disk {
 }
 
 /// Lets the stopped store in a directory go on without all others but `survivors`: see [`crate::raftstore::store::recover`].
-pub async fn recover(config: &Config, survivors: &[u64]) -> Result<recover::Recovered, Error> {
+pub async fn recover(config: &Config, survivors: &[StoreId]) -> Result<recover::Recovered, Error> {
     let Disk { lock: _lock, raft_log, engine } = Disk::open(config)?;
     let recovered = recover::recover(&config.raft, &engine, &raft_log, survivors).await?;
     raft_log.close()?;
@@ -147,10 +148,10 @@ impl Node {
         engine.on_failure(move |error| drop(failed_tx.send_replace(Some(error.to_string()))));
         let ident = bootstrap::identify(&engine, &raft_log, &*pd).await?;
         let start_time_s = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-        let meta = store_meta(&config, ident.store_id, start_time_s as i64);
+        let meta = store_meta(&config, ident.store_id(), start_time_s as i64);
         bootstrap::bootstrap(&engine, &*pd, &meta).await?;
         let options = StoreOptions {
-            store_id: ident.store_id,
+            store_id: ident.store_id(),
             config: config.raft.clone(),
             engine: engine.clone(),
             raft_log: raft_log.clone(),
@@ -196,7 +197,7 @@ impl Node {
         let ports = Mutex::new(Ports { tasks, stop });
         let (cluster_id, health) = (ident.cluster_id, HealthService::default());
         tracing::info!(
-            store_id = ident.store_id,
+            store_id = %ident.store_id(),
             cluster_id,
             regions = raft.regions().len(),
             "store started"
@@ -230,7 +231,7 @@ impl Node {
 
     /// The id of this store.
     #[must_use]
-    pub fn store_id(&self) -> u64 {
+    pub fn store_id(&self) -> StoreId {
         self.raft.store_id()
     }
 
@@ -323,7 +324,7 @@ impl Node {
             None => engine.flush().and_then(|()| raft_log.close()),
         });
         match closed.await {
-            Ok(Ok(())) => tracing::info!(store_id = self.store_id(), "store stopped"),
+            Ok(Ok(())) => tracing::info!(store_id = %self.store_id(), "store stopped"),
             Ok(Err(error)) => tracing::error!(%error, "the store did not stop cleanly"),
             Err(error) => tracing::error!(%error, "the store did not stop cleanly"),
         }
@@ -335,7 +336,7 @@ async fn wait_until_known(raft: &RaftStore, pd: &dyn PdClient) {
     let deadline = Instant::now() + KNOWN_TIMEOUT;
     for (region, _) in raft.regions().into_iter().filter(|(_, leads)| *leads) {
         while Instant::now() < deadline {
-            match pd.get_region_by_id(region.id).await {
+            match pd.get_region_by_id(region.id()).await {
                 Ok(Some((known, Some(_)))) if known.region_epoch == region.region_epoch => break,
                 _ => tokio::time::sleep(KNOWN_POLL).await,
             }
@@ -343,11 +344,11 @@ async fn wait_until_known(raft: &RaftStore, pd: &dyn PdClient) {
     }
 }
 
-fn store_meta(config: &Config, store_id: u64, start_timestamp: i64) -> metapb::Store {
+fn store_meta(config: &Config, store_id: StoreId, start_timestamp: i64) -> metapb::Store {
     let label =
         |(key, value): (&String, &String)| metapb::StoreLabel { key: key.clone(), value: value.clone() };
     metapb::Store {
-        id: store_id,
+        id: store_id.get(),
         address: config.advertised().to_owned(),
         labels: config.labels.iter().map(label).collect(),
         version: Release::own().store_version(),

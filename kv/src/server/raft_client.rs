@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use ahash::AHashMap;
 use parking_lot::Mutex;
 use rutile_net::Dial;
+use rutile_proto::ids::{PeerId, StoreId};
 use rutile_proto::raft_serverpb::{RaftMessage, SnapshotChunk};
 use rutile_proto::tikvpb::BatchRaftMessage;
 use rutile_proto::tikvpb::tikv_client::TikvClient;
@@ -44,7 +45,7 @@ struct Inner {
     pd: Arc<dyn PdClient>,
     runtime: tokio::runtime::Handle,
     router: Mutex<Option<RaftRouter>>,
-    stores: Mutex<AHashMap<u64, Connection>>,
+    stores: Mutex<AHashMap<StoreId, Connection>>,
     snapshots: Arc<Semaphore>,
 }
 
@@ -67,7 +68,7 @@ impl GrpcTransport {
         Self { inner: Arc::new(inner) }
     }
 
-    fn queue_to(&self, store_id: u64) -> Option<mpsc::Sender<RaftMessage>> {
+    fn queue_to(&self, store_id: StoreId) -> Option<mpsc::Sender<RaftMessage>> {
         let router = self.inner.router.lock().clone()?;
         let mut stores = self.inner.stores.lock();
         let connection = stores.entry(store_id).or_insert_with(|| {
@@ -79,8 +80,8 @@ impl GrpcTransport {
     }
 }
 
-fn to_peer(message: &RaftMessage) -> (u64, u64) {
-    message.to_peer.map_or((0, 0), |peer| (peer.store_id, peer.id))
+fn to_peer(message: &RaftMessage) -> (StoreId, PeerId) {
+    message.to_peer.map_or((StoreId::UNSET, PeerId::UNSET), |peer| (peer.store_id(), peer.id()))
 }
 
 impl Transport for GrpcTransport {
@@ -94,13 +95,13 @@ impl Transport for GrpcTransport {
         if let Err(refused) = queue.try_send(message) {
             metrics::RAFT_MESSAGES_DROPPED.inc();
             if let Some(router) = &*self.inner.router.lock() {
-                router.unreachable(refused.into_inner().region_id, peer_id);
+                router.unreachable(refused.into_inner().region_id(), peer_id);
             }
         }
     }
 
     fn send_snapshot(&self, message: RaftMessage, source: SnapshotSource) {
-        let (region_id, (store_id, peer_id)) = (message.region_id, to_peer(&message));
+        let (region_id, (store_id, peer_id)) = (message.region_id(), to_peer(&message));
         let Some(router) = self.inner.router.lock().clone() else { return };
         let Ok(permit) = Arc::clone(&self.inner.snapshots).try_acquire_owned() else {
             router.snapshot_sent(region_id, peer_id, false);
@@ -113,9 +114,9 @@ impl Transport for GrpcTransport {
             match &sent {
                 Ok(()) => {
                     metrics::SNAPSHOTS_SENT.inc();
-                    tracing::info!(region_id, store_id, ms = start.elapsed().as_millis(), "snapshot sent");
+                    tracing::info!(%region_id, %store_id, ms = start.elapsed().as_millis(), "snapshot sent");
                 }
-                Err(error) => tracing::warn!(region_id, store_id, %error, "a snapshot was not sent"),
+                Err(error) => tracing::warn!(%region_id, %store_id, %error, "a snapshot was not sent"),
             }
             router.snapshot_sent(region_id, peer_id, sent.is_ok());
             drop(permit);
@@ -128,7 +129,7 @@ impl Transport for GrpcTransport {
     }
 }
 
-async fn dial(pd: &dyn PdClient, store_id: u64) -> Result<TikvClient<Channel>, String> {
+async fn dial(pd: &dyn PdClient, store_id: StoreId) -> Result<TikvClient<Channel>, String> {
     let store = pd.get_store(store_id).await.map_err(|e| e.to_string())?;
     let endpoint = rutile_net::endpoint(&store.address).map_err(|e| e.to_string())?;
     let endpoint = endpoint
@@ -143,7 +144,7 @@ async fn dial(pd: &dyn PdClient, store_id: u64) -> Result<TikvClient<Channel>, S
 
 /// The task of one store.
 struct Sender {
-    store_id: u64,
+    store_id: StoreId,
     pd: Arc<dyn PdClient>,
     router: RaftRouter,
     messages: mpsc::Receiver<RaftMessage>,
@@ -170,7 +171,7 @@ impl Sender {
                 Ok(()) => return,
                 Err(error) if !reported => {
                     reported = true;
-                    tracing::info!(store_id = self.store_id, %error, "no stream to a store");
+                    tracing::info!(store_id = %self.store_id, %error, "no stream to a store");
                 }
                 Err(_) => {}
             }
@@ -221,7 +222,7 @@ impl Sender {
     fn lost(&self, messages: impl IntoIterator<Item = RaftMessage>) {
         for message in messages {
             metrics::RAFT_MESSAGES_DROPPED.inc();
-            self.router.unreachable(message.region_id, to_peer(&message).1);
+            self.router.unreachable(message.region_id(), to_peer(&message).1);
         }
     }
 
@@ -248,7 +249,7 @@ fn broken(ended: Ended) -> String {
 /// Sends a snapshot's chunks as fast as they are taken.
 async fn send_snapshot(
     pd: Arc<dyn PdClient>,
-    store_id: u64,
+    store_id: StoreId,
     message: RaftMessage,
     source: SnapshotSource,
 ) -> Result<(), String> {

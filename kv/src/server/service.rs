@@ -375,7 +375,7 @@ impl Service {
     /// A healthy store.
     pub async fn get_health_feedback(&self, _: GetHealthFeedbackRequest) -> GetHealthFeedbackResponse {
         let store_id = self.raft().store_id();
-        let feedback = HealthFeedback { store_id, feedback_seq_no: 1, slow_score: 1 };
+        let feedback = HealthFeedback { store_id: store_id.get(), feedback_seq_no: 1, slow_score: 1 };
         GetHealthFeedbackResponse { health_feedback: Some(feedback), ..Default::default() }
     }
 

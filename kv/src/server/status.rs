@@ -7,6 +7,7 @@ use axum::http::header::CONTENT_TYPE;
 use axum::response::IntoResponse;
 use axum::routing::get;
 use rutile_net::{Certificates, Door, Role, Vitals};
+use rutile_proto::ids::StoreId;
 use serde::Serialize;
 
 use crate::config::Config;
@@ -24,7 +25,7 @@ pub(super) const DOOR: Door = Door {
 struct Status {
     version: &'static str,
     cluster_id: u64,
-    store_id: u64,
+    store_id: StoreId,
     regions: usize,
     leaders: usize,
     data_size_bytes: u64,

@@ -7,6 +7,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use parking_lot::Mutex;
 use rutile_net::Dial;
+use rutile_proto::ids::StoreId;
 use rutile_proto::kvrpcpb::{CheckLeaderRequest, CheckLeaderResponse, ReadIndexRequest, ReadIndexResponse};
 use rutile_proto::tikvpb::tikv_client::TikvClient;
 use tonic::transport::Channel;
@@ -21,7 +22,7 @@ const KEEP_ALIVE: Duration = Duration::from_secs(5);
 /// To the other stores of a cluster, whose addresses the placement driver knows.
 pub struct StoreClient {
     pd: Arc<dyn PdClient>,
-    stores: Mutex<HashMap<u64, TikvClient<Channel>>>,
+    stores: Mutex<HashMap<StoreId, TikvClient<Channel>>>,
 }
 
 impl StoreClient {
@@ -31,7 +32,7 @@ impl StoreClient {
         StoreClient { pd, stores: Mutex::default() }
     }
 
-    async fn store(&self, store_id: u64) -> Result<TikvClient<Channel>, String> {
+    async fn store(&self, store_id: StoreId) -> Result<TikvClient<Channel>, String> {
         if let Some(known) = self.stores.lock().get(&store_id) {
             return Ok(known.clone());
         }
@@ -46,7 +47,7 @@ impl StoreClient {
     }
 
     /// A store that does not answer may come back at another address.
-    fn answer<T>(&self, store_id: u64, answer: Result<Response<T>, Status>) -> Result<T, String> {
+    fn answer<T>(&self, store_id: StoreId, answer: Result<Response<T>, Status>) -> Result<T, String> {
         answer.map(Response::into_inner).map_err(|status| {
             self.stores.lock().remove(&store_id);
             status.message().to_owned()
@@ -58,7 +59,7 @@ impl StoreClient {
 impl OtherStores for StoreClient {
     async fn read_index(
         &self,
-        store_id: u64,
+        store_id: StoreId,
         request: ReadIndexRequest,
     ) -> Result<ReadIndexResponse, String> {
         let answer = self.store(store_id).await?.read_index(request).await;
@@ -67,7 +68,7 @@ impl OtherStores for StoreClient {
 
     async fn check_leader(
         &self,
-        store_id: u64,
+        store_id: StoreId,
         request: CheckLeaderRequest,
     ) -> Result<CheckLeaderResponse, String> {
         let answer = self.store(store_id).await?.check_leader(request).await;

@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 
 use prost::Message as _;
 use rutile_linear::is_linearizable;
+use rutile_proto::ids::{RegionId, StoreId};
 use rutile_proto::raft_serverpb::{PeerState, RegionLocalState};
 use rutile_proto::{key, metapb};
 
@@ -22,7 +23,7 @@ use crate::raftstore::worker::region;
 impl World {
     /// Two logs that have the same term at an index have the same entry there.
     pub(super) fn check_logs(&self) {
-        let mut known: BTreeMap<(u64, u64, u64), (u64, Vec<u8>)> = BTreeMap::new();
+        let mut known: BTreeMap<(RegionId, u64, u64), (StoreId, Vec<u8>)> = BTreeMap::new();
         for i in self.running() {
             let Some(live) = &self.nodes[i].live else { continue };
             self.be_another();
@@ -60,10 +61,10 @@ impl World {
                 return Err(format!("{start:?} has no leader"));
             };
             if region.start_key != start {
-                return Err(format!("region {} does not begin at {start:?}", region.id));
+                return Err(format!("region {} does not begin at {start:?}", region.id()));
             }
             if is_joint(&region) {
-                return Err(format!("region {} changes its members", region.id));
+                return Err(format!("region {} changes its members", region.id()));
             }
             self.members_agree(i, &region)?;
             start = region.end_key.clone();
@@ -74,7 +75,7 @@ impl World {
         }
         for i in self.running() {
             let id = self.nodes[i].id;
-            let expected = regions.iter().filter(|(_, r)| r.peers.iter().any(|p| p.store_id == id)).count();
+            let expected = regions.iter().filter(|(_, r)| r.peers.iter().any(|p| p.store_id() == id)).count();
             let there = self.store(i).map_or(0, |s| s.regions().len());
             if expected != there {
                 return Err(format!("store {id} has {there} regions instead of {expected}"));
@@ -84,20 +85,21 @@ impl World {
     }
 
     fn members_agree(&self, leader: usize, region: &metapb::Region) -> Result<(), String> {
-        let handle = |i: usize| self.store(i).and_then(|s| s.ctx.registry.get(region.id));
+        let handle = |i: usize| self.store(i).and_then(|s| s.ctx.registry.get(region.id()));
         let applied = handle(leader).map_or(0, |h| h.applied_index());
         // What a leader that crashed has left in the log may come about yet.
-        let logged = self.nodes[leader].live.as_ref().and_then(|live| live.log.last_index(region.id).ok()?);
+        let logged =
+            self.nodes[leader].live.as_ref().and_then(|live| live.log.last_index(region.id()).ok()?);
         if logged.is_some_and(|last| last > applied) {
-            return Err(format!("region {} is not at the end of its log", region.id));
+            return Err(format!("region {} is not at the end of its log", region.id()));
         }
         for peer in &region.peers {
-            let Some(handle) = handle(self.index_of(peer.store_id)) else {
-                return Err(format!("store {} lacks region {}", peer.store_id, region.id));
+            let Some(handle) = handle(self.index_of(peer.store_id())) else {
+                return Err(format!("store {} lacks region {}", peer.store_id(), region.id()));
             };
             let known = handle.published();
             if *known.region != *region || known.merging || handle.applied_index() != applied {
-                return Err(format!("store {} lags in region {}", peer.store_id, region.id));
+                return Err(format!("store {} lags in region {}", peer.store_id(), region.id()));
             }
         }
         Ok(())
@@ -183,24 +185,24 @@ impl World {
 
     fn check_replicas(&self, regions: &[(usize, Arc<metapb::Region>)]) {
         for (_, region) in regions {
-            let hash = |store_id: u64| {
+            let hash = |store_id: StoreId| {
                 let live = self.nodes[self.index_of(store_id)].live.as_ref().expect("runs");
                 let snapshot = Arc::new(live.engine.snapshot());
                 let task =
                     HashTask { region: Arc::clone(region), index: 0, snapshot, garbage: Default::default() };
                 region::hash(&task).expect("the engine can be read")
             };
-            let hashes: Vec<(u64, u64)> =
-                region.peers.iter().map(|p| (p.store_id, hash(p.store_id))).collect();
+            let hashes: Vec<(StoreId, u64)> =
+                region.peers.iter().map(|p| (p.store_id(), hash(p.store_id()))).collect();
             if hashes.windows(2).any(|w| w[0].1 != w[1].1) {
-                let values: Vec<_> = region.peers.iter().map(|p| self.values(p.store_id, region)).collect();
+                let values: Vec<_> = region.peers.iter().map(|p| self.values(p.store_id(), region)).collect();
                 panic!("replicas of {region:?} differ: {hashes:?}\n{values:#?}");
             }
         }
     }
 
     /// What a store has of a region's registers.
-    fn values(&self, store_id: u64, region: &metapb::Region) -> String {
+    fn values(&self, store_id: StoreId, region: &metapb::Region) -> String {
         let live = self.nodes[self.index_of(store_id)].live.as_ref().expect("runs");
         let options = IterOptions {
             lower: key::data_key(&region.start_key),

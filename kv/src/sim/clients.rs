@@ -127,7 +127,10 @@ impl World {
         let start = self.next_stamp();
         let region = self.store(node).and_then(|s| s.region_of_key(&key_of(register)));
         let (id, region_id) = (self.nodes[node].id, region.map_or(0, |r| r.id));
-        self.note("ask", &[id, region_id, register as u64, write.unwrap_or(0), start, u64::from(replica)]);
+        self.note(
+            "ask",
+            &[id.get(), region_id, register as u64, write.unwrap_or(0), start, u64::from(replica)],
+        );
         let pending = Pending { register, write, node, start, deadline: self.now + PATIENCE, task };
         self.pending.push(pending);
     }

@@ -3,6 +3,7 @@
 use raft::eraftpb::Entry;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
+use rutile_proto::ids::RegionId;
 
 use super::world::World;
 use crate::engine::RaftLog;
@@ -27,7 +28,7 @@ impl Blocks {
             let mut noise = StdRng::seed_from_u64(0);
             let data: Vec<u8> = (0..size).map(|_| noise.random()).collect();
             let entry = Entry { index, term: 1, data: data.into(), ..Default::default() };
-            batch.append(1, &[entry]).expect("an entry is appended");
+            batch.append(RegionId(1), &[entry]).expect("an entry is appended");
             log.write(&mut batch, false).expect("a log can be written");
         }
         Self { log, _dir: dir }
@@ -35,7 +36,7 @@ impl Blocks {
 
     /// As if the thread had read nothing of any store.
     pub(super) fn forget(&self) {
-        self.log.entry(1, 2).expect("the log can be read");
+        self.log.entry(RegionId(1), 2).expect("the log can be read");
     }
 }
 

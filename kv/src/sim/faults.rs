@@ -40,7 +40,7 @@ impl World {
     fn ingest(&mut self) {
         let key = self.any_key();
         let Some((leader, region)) = self.leader(&key) else { return };
-        let mut others: Vec<usize> = region.peers.iter().map(|p| self.index_of(p.store_id)).collect();
+        let mut others: Vec<usize> = region.peers.iter().map(|p| self.index_of(p.store_id())).collect();
         others.retain(|i| *i != leader && self.store(*i).is_some());
         others.shuffle(&mut self.rng);
         let Some(others) = others.get(..region.peers.len() / 2) else { return };
@@ -55,7 +55,7 @@ impl World {
         };
         others.iter().for_each(|i| drop(write(*i)));
         let (files, store) = (write(leader), Arc::clone(self.store(leader).expect("runs")));
-        self.ask(leader, format!("ingest {}", region.id), async move {
+        self.ask(leader, format!("ingest {}", region.id()), async move {
             drop(store.ingest(&store.context_of(&region), files).await)
         });
     }
@@ -155,7 +155,7 @@ impl World {
     /// Nothing comes to a store, or nothing leaves it.
     pub(super) fn isolate(&mut self, i: usize, deaf: bool, mute: bool) {
         let id = self.nodes[i].id;
-        self.note("isolate", &[id, u64::from(deaf), u64::from(mute)]);
+        self.note("isolate", &[id.get(), u64::from(deaf), u64::from(mute)]);
         for other in self.nodes.iter().map(|n| n.id).filter(|other| *other != id) {
             self.net.cut.extend(deaf.then_some((other, id)));
             self.net.cut.extend(mute.then_some((id, other)));
@@ -173,7 +173,7 @@ impl World {
         self.note("split", &[region.id]);
         let store = Arc::clone(self.store(i).expect("runs"));
         let key = key.clone();
-        self.ask(i, format!("split {}", region.id), async move {
+        self.ask(i, format!("split {}", region.id()), async move {
             let _ = store.split(&store.context_of(&region), vec![key]).await;
         });
     }
@@ -192,13 +192,13 @@ impl World {
     /// Asks the leader of one key's region to have it merged into that of the other, whose leader comes to the same store.
     pub(super) fn merge_into(&mut self, source: &[u8], target: &[u8]) {
         let (Some((i, region)), Some((_, into))) = (self.leader(source), self.leader(target)) else { return };
-        if region.id == into.id {
+        if region.id() == into.id() {
             return;
         }
         self.note("merge", &[region.id, into.id]);
         let store = Arc::clone(self.store(i).expect("runs"));
-        let what = format!("merge {} into {}", region.id, into.id);
-        self.ask(i, what, async move { drop(store.merge(region.id, (*into).clone()).await) });
+        let what = format!("merge {} into {}", region.id(), into.id());
+        self.ask(i, what, async move { drop(store.merge(region.id(), (*into).clone()).await) });
     }
 
     fn transfer(&mut self) {
@@ -211,10 +211,10 @@ impl World {
     pub(super) fn transfer_to(&mut self, key: &[u8], to: usize) {
         let Some((i, region)) = self.leader(key) else { return };
         let id = self.nodes[to].id;
-        let peer = region.peers.iter().find(|p| p.store_id == id && p.role() == PeerRole::Voter);
+        let peer = region.peers.iter().find(|p| p.store_id() == id && p.role() == PeerRole::Voter);
         if let Some(peer) = peer {
-            self.note("transfer", &[region.id, id]);
-            self.store(i).expect("runs").transfer_leader(region.id, *peer);
+            self.note("transfer", &[region.id, id.get()]);
+            self.store(i).expect("runs").transfer_leader(region.id(), *peer);
         }
     }
 
@@ -228,9 +228,9 @@ impl World {
         let id = self.nodes[i].id;
         let voters: Vec<_> = region.peers.iter().filter(|p| p.role() == PeerRole::Voter).copied().collect();
         let learner = region.peers.iter().find(|p| p.role() == PeerRole::Learner).copied();
-        let free = self.nodes.iter().map(|n| n.id).find(|s| region.peers.iter().all(|p| p.store_id != *s));
+        let free = self.nodes.iter().map(|n| n.id).find(|s| region.peers.iter().all(|p| p.store_id() != *s));
         let leaving =
-            voters.iter().filter(|p| p.store_id != id).min_by_key(|_| self.rng.random::<u32>()).copied();
+            voters.iter().filter(|p| p.store_id() != id).min_by_key(|_| self.rng.random::<u32>()).copied();
         let changes = match (learner, free, leaving) {
             (Some(learner), _, Some(leaving)) if self.rng.random_bool(0.4) => {
                 vec![(AddNode, learner), (AddLearnerNode, leaving)]
@@ -242,7 +242,7 @@ impl World {
                 vec![(RemoveNode, leaving)]
             }
             (None, Some(free), _) => {
-                let peer = metapb::Peer { id: self.pd.id(), store_id: free, ..Default::default() };
+                let peer = metapb::Peer { id: self.pd.id(), store_id: free.get(), ..Default::default() };
                 vec![(AddLearnerNode, peer)]
             }
             _ => return,
@@ -258,7 +258,7 @@ impl World {
     ) {
         self.note("members", &[region.id, changes.len() as u64]);
         let store = Arc::clone(self.store(i).expect("runs"));
-        let (id, epoch) = (region.id, region.region_epoch);
+        let (id, epoch) = (region.id(), region.region_epoch);
         let what = format!("members {id} {epoch:?} {changes:?}");
         self.ask(i, what, async move { drop(store.change_peers(id, epoch, changes).await) });
     }
@@ -269,8 +269,9 @@ impl World {
             let Some(store) = self.store(i) else { continue };
             let joint = store.regions().into_iter().filter(|(region, leads)| *leads && is_joint(region));
             for (region, _) in joint.collect::<Vec<_>>() {
-                let demoted =
-                    |p: &metapb::Peer| p.store_id == self.nodes[i].id && p.role() == PeerRole::DemotingVoter;
+                let demoted = |p: &metapb::Peer| {
+                    p.store_id() == self.nodes[i].id && p.role() == PeerRole::DemotingVoter
+                };
                 let to = region
                     .peers
                     .iter()
@@ -278,7 +279,7 @@ impl World {
                 match to {
                     // A leader does not take the vote from itself.
                     Some(to) if region.peers.iter().any(demoted) => {
-                        self.store(i).expect("runs").transfer_leader(region.id, *to);
+                        self.store(i).expect("runs").transfer_leader(region.id(), *to);
                     }
                     _ => self.propose_members(i, &region, Vec::new()),
                 }
@@ -301,14 +302,14 @@ impl World {
         }
         log_gc::truncate_all(&live.store.ctx, keep, true);
         live.log.purge().expect("the log can be purged");
-        self.note("cut logs", &[self.nodes[i].id, keep]);
+        self.note("cut logs", &[self.nodes[i].id.get(), keep]);
     }
 
     fn flush(&mut self) {
         let i = self.any();
         if let Some(live) = &self.nodes[i].live {
             live.engine.flush().expect("the engine can be flushed");
-            self.note("flush", &[self.nodes[i].id]);
+            self.note("flush", &[self.nodes[i].id.get()]);
         }
     }
 
@@ -316,8 +317,8 @@ impl World {
         let key = self.any_key();
         let Some((i, region)) = self.leader(&key) else { return };
         let store = self.store(i).expect("runs");
-        let check = crate::raftstore::messages::StoreMsg::CheckConsistency { region_id: region.id };
-        let _ = store.ctx.store_of(region.id).send(check);
+        let check = crate::raftstore::messages::StoreMsg::CheckConsistency { region_id: region.id() };
+        let _ = store.ctx.store_of(region.id()).send(check);
     }
 }
 

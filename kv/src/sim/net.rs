@@ -5,6 +5,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use rand::Rng;
 use rand::rngs::StdRng;
+use rutile_proto::ids::StoreId;
 use rutile_proto::raft_serverpb::RaftMessage;
 
 use crate::raftstore::{SnapshotSource, Transport};
@@ -35,8 +36,11 @@ impl Transport for Sender {
 }
 
 /// The stores between which a message travels.
-pub(super) fn ends(message: &RaftMessage) -> (u64, u64) {
-    (message.from_peer.map_or(0, |p| p.store_id), message.to_peer.map_or(0, |p| p.store_id))
+pub(super) fn ends(message: &RaftMessage) -> (StoreId, StoreId) {
+    (
+        message.from_peer.map_or(StoreId::UNSET, |p| p.store_id()),
+        message.to_peer.map_or(StoreId::UNSET, |p| p.store_id()),
+    )
 }
 
 /// What happens to messages, in per mille.
@@ -52,13 +56,13 @@ pub(super) struct Noise {
 pub(super) struct Net {
     pub(super) parcels: Vec<Parcel>,
     /// From store to store nothing arrives.
-    pub(super) cut: Vec<(u64, u64)>,
+    pub(super) cut: Vec<(StoreId, StoreId)>,
     pub(super) noise: Noise,
     sent: u64,
 }
 
 impl Net {
-    pub(super) fn is_cut(&self, from: u64, to: u64) -> bool {
+    pub(super) fn is_cut(&self, from: StoreId, to: StoreId) -> bool {
         self.cut.contains(&(from, to))
     }
 
@@ -104,7 +108,7 @@ impl Net {
     }
 
     /// A store has crashed: the snapshots that it was sending are gone.
-    pub(super) fn forget_snapshots_of(&mut self, store_id: u64) {
+    pub(super) fn forget_snapshots_of(&mut self, store_id: StoreId) {
         self.parcels.retain(|p| p.snapshot.is_none() || ends(&p.message).0 != store_id);
     }
 }

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use async_trait::async_trait;
 use futures::stream::BoxStream;
 use parking_lot::Mutex;
-use rutile_proto::ids::{ClusterId, Timestamp};
+use rutile_proto::ids::{ClusterId, RegionId, StoreId, Timestamp};
 use rutile_proto::{metapb, pdpb};
 use tokio::sync::mpsc;
 
@@ -17,7 +17,7 @@ use crate::pd_client::{Error, PdClient, Result};
 #[derive(Clone, Default)]
 pub(super) struct SimPd {
     ids: Arc<AtomicU64>,
-    regions: Arc<Mutex<BTreeMap<u64, metapb::Region>>>,
+    regions: Arc<Mutex<BTreeMap<RegionId, metapb::Region>>>,
 }
 
 fn epoch(region: &metapb::Region) -> (u64, u64) {
@@ -38,7 +38,7 @@ impl SimPd {
     pub(super) fn heard(&self, region: &metapb::Region) {
         let mut regions = self.regions.lock();
         let stale = |known: &metapb::Region| {
-            if known.id == region.id {
+            if known.id() == region.id() {
                 epoch(known) > epoch(region)
             } else {
                 epoch(known).0 > epoch(region).0
@@ -48,10 +48,10 @@ impl SimPd {
             return;
         }
         regions.retain(|_, known| !overlap(known, region));
-        regions.insert(region.id, region.clone());
+        regions.insert(region.id(), region.clone());
     }
 
-    pub(super) fn region(&self, id: u64) -> Option<metapb::Region> {
+    pub(super) fn region(&self, id: RegionId) -> Option<metapb::Region> {
         self.regions.lock().get(&id).cloned()
     }
 }
@@ -77,7 +77,7 @@ impl PdClient for SimPd {
     async fn put_store(&self, _: metapb::Store) -> Result<()> {
         unused()
     }
-    async fn get_store(&self, _: u64) -> Result<metapb::Store> {
+    async fn get_store(&self, _: StoreId) -> Result<metapb::Store> {
         unused()
     }
     async fn get_all_stores(&self) -> Result<Vec<metapb::Store>> {
@@ -86,7 +86,7 @@ impl PdClient for SimPd {
     async fn get_region(&self, _: &[u8]) -> Result<Option<(metapb::Region, Option<metapb::Peer>)>> {
         unused()
     }
-    async fn get_region_by_id(&self, id: u64) -> Result<Option<(metapb::Region, Option<metapb::Peer>)>> {
+    async fn get_region_by_id(&self, id: RegionId) -> Result<Option<(metapb::Region, Option<metapb::Peer>)>> {
         Ok(self.region(id).map(|region| (region, None)))
     }
     async fn timestamps(&self, _: u32) -> Result<Timestamp> {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use raft::eraftpb::ConfChangeType::{AddLearnerNode, AddNode, RemoveNode};
 use rand::Rng;
+use rutile_proto::ids::RegionId;
 use rutile_proto::metapb::{self, PeerRole};
 
 use super::clients::key_of;
@@ -29,8 +30,8 @@ impl World {
         world
     }
 
-    fn region_id(&self, key: &[u8]) -> Option<u64> {
-        self.leader(key).map(|(_, region)| region.id)
+    fn region_id(&self, key: &[u8]) -> Option<RegionId> {
+        self.leader(key).map(|(_, region)| region.id())
     }
 
     /// Two regions that meet in the middle.
@@ -60,7 +61,7 @@ impl World {
         let done = |w: &World| {
             let role = w
                 .leader(key)
-                .and_then(|(_, r)| r.peers.iter().find(|p| p.id == peer.id).map(metapb::Peer::role));
+                .and_then(|(_, r)| r.peers.iter().find(|p| p.id() == peer.id()).map(metapb::Peer::role));
             match kind {
                 AddNode => role == Some(PeerRole::Voter),
                 AddLearnerNode => role == Some(PeerRole::Learner),
@@ -91,11 +92,11 @@ fn the_regions_of_a_split_lead_at_once() {
             let serves = |key: &[u8]| {
                 let (i, region) = w.leader(key)?;
                 let registry = &w.store(i)?.ctx.registry;
-                let handle = registry.get(region.id)?;
-                (handle.applied_term() == handle.published().term).then_some(region.id)
+                let handle = registry.get(region.id())?;
+                (handle.applied_term() == handle.published().term).then_some(region.id())
             };
             let halves = (serves(&key_of(LEFT)), serves(&key_of(RIGHT)));
-            halves.1 == Some(region.id) && halves.0.is_some_and(|id| id != region.id)
+            halves.1 == Some(region.id()) && halves.0.is_some_and(|id| id != region.id())
         });
         let took = (world.now - asked) / MS;
         // An election timeout is 100 ms and a heartbeat 20 ms; each step on the way waits for turns of 1 ms.
@@ -111,7 +112,7 @@ fn a_follower_that_cannot_apply_takes_no_more() {
     let slow = (leader + 1) % 3;
     let applied = |w: &World, i: usize| {
         let store = w.store(i).expect("it runs");
-        store.ctx.registry.get(region.id).expect("a member").applied_index()
+        store.ctx.registry.get(region.id()).expect("a member").applied_index()
     };
     // As if its apply threads had as much before them.
     let queued = world.store(slow).unwrap().ctx.backlog.add_bytes(1 << 30);
@@ -136,7 +137,7 @@ fn a_merge_is_rolled_back_when_its_target_changes() {
     world.net.cut.push((world.nodes[0].id, world.nodes[1].id));
     world.merge_into(&key_of(LEFT), &key_of(RIGHT));
     let merging = |w: &World| {
-        let handle = w.store(0).and_then(|s| s.ctx.registry.get(source.id));
+        let handle = w.store(0).and_then(|s| s.ctx.registry.get(source.id()));
         handle.is_some_and(|h| h.published().merging)
     };
     world.until("the source waits", merging);
@@ -145,11 +146,12 @@ fn a_merge_is_rolled_back_when_its_target_changes() {
     world.until("the target has changed", |w| w.region_id(&key_of(RIGHT)) != w.region_id(&key_of(190)));
     world.net.cut.clear();
     world.until("the source goes on", |w| {
-        w.leader(&key_of(LEFT)).is_some_and(|(_, r)| r.id == source.id && version(&r) == version(&source) + 2)
+        w.leader(&key_of(LEFT))
+            .is_some_and(|(_, r)| r.id() == source.id() && version(&r) == version(&source) + 2)
     });
     world.pass(100);
     world.finish_and_check();
-    assert!(world.region_id(&key_of(LEFT)) == Some(source.id), "the merge happened all the same");
+    assert!(world.region_id(&key_of(LEFT)) == Some(source.id()), "the merge happened all the same");
 }
 
 #[test]
@@ -188,8 +190,9 @@ fn members_change_while_one_is_cut_off() {
         let (leader, region) = world.leader(b"").unwrap();
         let lost = (leader + 1) % 3;
         world.isolate(lost, seed % 2 == 0, true);
-        let coming = metapb::Peer { id: world.pd.id(), store_id: world.nodes[3].id, ..Default::default() };
-        let leaving = *region.peers.iter().find(|p| p.store_id == world.nodes[lost].id).unwrap();
+        let coming =
+            metapb::Peer { id: world.pd.id(), store_id: world.nodes[3].id.get(), ..Default::default() };
+        let leaving = *region.peers.iter().find(|p| p.store_id() == world.nodes[lost].id).unwrap();
         world.change(&key_of(0), AddLearnerNode, coming);
         world.change(&key_of(0), AddNode, coming);
         world.change(&key_of(0), RemoveNode, leaving);
@@ -237,7 +240,8 @@ pub(super) fn course(seed: u64, crash_at: Option<u64>) -> (World, u64) {
     world.pass(100);
     let (leader, region) = world.leader(b"").map_or((0, None), |(i, r)| (i, Some(r)));
     if let Some(region) = region {
-        let peer = metapb::Peer { id: world.pd.id(), store_id: world.nodes[3].id, ..Default::default() };
+        let peer =
+            metapb::Peer { id: world.pd.id(), store_id: world.nodes[3].id.get(), ..Default::default() };
         world.propose_members(leader, &region, vec![(AddLearnerNode, peer)]);
     }
     (0..4).for_each(|i| world.cut_logs_of(i));
@@ -247,7 +251,8 @@ pub(super) fn course(seed: u64, crash_at: Option<u64>) -> (World, u64) {
     world.transfer_to(&key_of(LEFT), (leader + 1) % 3);
     let removed = world.leader(&key_of(RIGHT)).and_then(|(i, region): (usize, Arc<metapb::Region>)| {
         let id = world.nodes[i].id;
-        let peer = region.peers.iter().find(|p| p.store_id != id && p.role() == PeerRole::Voter).copied()?;
+        let peer =
+            region.peers.iter().find(|p| p.store_id() != id && p.role() == PeerRole::Voter).copied()?;
         Some((i, region, peer))
     });
     if let Some((i, region, peer)) = removed {

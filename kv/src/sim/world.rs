@@ -14,6 +14,7 @@ use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
 use rutile_linear::Op;
+use rutile_proto::ids::{PeerId, RegionId, StoreId};
 use rutile_proto::metapb;
 
 use super::clients::{Outcome, Pending, REGISTERS, REGISTERS_MAX, Task};
@@ -46,7 +47,7 @@ pub(super) struct Live {
 
 /// A store, whether it runs or not.
 pub(super) struct Node {
-    pub(super) id: u64,
+    pub(super) id: StoreId,
     dir: tempfile::TempDir,
     clock: Arc<AtomicU64>,
     /// How fast the clock runs, in parts per million of the true time.
@@ -60,10 +61,10 @@ pub(super) struct Node {
 
 /// What the stores say of who leads.
 #[derive(Clone, Default)]
-struct Leaders(Arc<Mutex<(BTreeMap<(u64, u64), u64>, Vec<String>)>>);
+struct Leaders(Arc<Mutex<(BTreeMap<(RegionId, u64), StoreId>, Vec<String>)>>);
 
 struct Watch {
-    store_id: u64,
+    store_id: StoreId,
     leaders: Leaders,
 }
 
@@ -71,9 +72,9 @@ impl RegionObserver for Watch {
     fn on_region_event(&self, event: &RegionEvent) {
         if let RegionEvent::BecameLeader { region, term } = event {
             let (known, wrong) = &mut *self.leaders.0.lock();
-            let first = *known.entry((region.id, *term)).or_insert(self.store_id);
+            let first = *known.entry((region.id(), *term)).or_insert(self.store_id);
             if first != self.store_id {
-                let id = region.id;
+                let id = region.id();
                 wrong.push(format!("stores {first} and {} lead region {id} in term {term}", self.store_id));
             }
         }
@@ -115,7 +116,7 @@ fn describe(message: &rutile_proto::raft_serverpb::RaftMessage) -> String {
     format!(
         "{:?} of region {} peers {} -> {} term {} log term {} index {} commit {} entries {entries:?} reject {} gone {} extra {:?}",
         raft.get_msg_type(),
-        message.region_id,
+        message.region_id(),
         message.from_peer.map_or(0, |p| p.id),
         message.to_peer.map_or(0, |p| p.id),
         raft.term,
@@ -178,12 +179,12 @@ impl World {
             ..Default::default()
         };
         for id in 1..=stores as u64 {
-            world.add_node(id, (id <= 3).then_some(&region));
+            world.add_node(StoreId(id), (id <= 3).then_some(&region));
         }
         world
     }
 
-    fn add_node(&mut self, id: u64, first: Option<&metapb::Region>) {
+    fn add_node(&mut self, id: StoreId, first: Option<&metapb::Region>) {
         let dir = temporary_dir();
         if let Some(region) = first {
             let engine = Engine::open(&dir.path().join("db"), &self.config.engine).expect("an engine");
@@ -236,7 +237,7 @@ impl World {
         };
         let clock = Clock::manual(Arc::clone(&node.clock));
         let seed = self.rng.random();
-        self.note("start", &[id]);
+        self.note("start", &[id.get()]);
         let assembled = catch_unwind(AssertUnwindSafe(|| RaftStore::assemble(options, clock, seed)));
         match assembled {
             Ok(Ok((store, machines))) => {
@@ -252,7 +253,7 @@ impl World {
                 drop((engine, log));
                 image.restore().expect("files can be moved");
                 self.nodes[i].restart_at = self.now + 50 * MS;
-                self.note("crash at start", &[id]);
+                self.note("crash at start", &[id.get()]);
             }
             Err(panic) => resume_unwind(panic),
         }
@@ -262,7 +263,7 @@ impl World {
     pub(super) fn crash(&mut self, i: usize, away: u64) {
         let Some(live) = self.nodes[i].live.take() else { return };
         let id = self.nodes[i].id;
-        self.note("crash", &[id]);
+        self.note("crash", &[id.get()]);
         self.crashes += 1;
         self.switch_off(&live.fs);
         let image = live.engine.image().expect("files can be copied");
@@ -299,7 +300,7 @@ impl World {
         (0..self.nodes.len()).filter(|i| self.nodes[*i].live.is_some()).collect()
     }
 
-    pub(super) fn index_of(&self, store_id: u64) -> usize {
+    pub(super) fn index_of(&self, store_id: StoreId) -> usize {
         self.nodes.iter().position(|n| n.id == store_id).expect("a store of the simulation")
     }
 
@@ -383,7 +384,7 @@ impl World {
                 p => machines.appliers[p - loops - 1].pump(None, limit),
             }));
             let id = self.nodes[i].id;
-            self.note("step", &[id, part as u64, limit as u64]);
+            self.note("step", &[id.get(), part as u64, limit as u64]);
             match result {
                 Ok(goes_on) => {
                     let failure = self.nodes[i].live.as_ref().and_then(|l| l.engine.failure());
@@ -403,18 +404,21 @@ impl World {
         let sent = std::mem::take(&mut *self.outbox.lock());
         for (message, snapshot) in sent {
             let ends = ends(&message);
-            let (is_snapshot, region_id) = (snapshot.is_some(), message.region_id);
+            let (is_snapshot, region_id) = (snapshot.is_some(), message.region_id());
             if self.verbose {
                 eprintln!("                {}", describe(&message));
             }
-            self.note("send", &[ends.0, ends.1, region_id, u64::from(crc32fast::hash(&message.message))]);
+            self.note(
+                "send",
+                &[ends.0.get(), ends.1.get(), region_id.get(), u64::from(crc32fast::hash(&message.message))],
+            );
             let lost = self.net.take(&mut self.rng, self.now, message, snapshot);
             let to = lost.and_then(|m| m.to_peer);
             if let (Some(to), Some(live)) = (to, &self.nodes[self.index_of(ends.0)].live) {
                 if is_snapshot {
-                    live.router.snapshot_sent(region_id, to.id, false);
+                    live.router.snapshot_sent(region_id, to.id(), false);
                 } else if self.rng.random_bool(0.3) {
-                    live.router.unreachable(region_id, to.id);
+                    live.router.unreachable(region_id, to.id());
                 }
             }
         }
@@ -426,7 +430,7 @@ impl World {
             if self.net.is_cut(from, to) && parcel.snapshot.is_none() {
                 continue;
             }
-            let region_id = parcel.message.region_id;
+            let region_id = parcel.message.region_id();
             if self.verbose {
                 eprintln!("                {}", describe(&parcel.message));
             }
@@ -435,7 +439,7 @@ impl World {
             match (target, parcel.snapshot) {
                 (Some(target), None) => target.router.step(parcel.message),
                 (target, Some(source)) => {
-                    let peer_id = parcel.message.to_peer.map_or(0, |p| p.id);
+                    let peer_id = parcel.message.to_peer.map_or(PeerId::UNSET, |p| p.id());
                     if let Some(target) = target.as_ref().filter(|_| !self.net.is_cut(from, to)) {
                         // Sometimes the connection ends before the last chunk.
                         let chunks = source.chunks().map(|chunk| chunk.expect("the engine can be read"));
@@ -454,7 +458,7 @@ impl World {
                 }
                 (None, None) => {}
             }
-            self.note("arrive", &[from, to, region_id, parcel.number]);
+            self.note("arrive", &[from.get(), to.get(), region_id.get(), parcel.number]);
         }
     }
 

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rutile_expr::background;
-use rutile_proto::ids::Timestamp;
+use rutile_proto::ids::{RegionId, Timestamp};
 use rutile_proto::{kvrpcpb, metapb};
 use tokio::sync::watch;
 
@@ -99,7 +99,7 @@ pub struct GcWorker {
     /// What the last looks saw, oldest first.
     seen: VecDeque<Timestamp>,
     /// Of the regions led here.
-    done: HashMap<u64, Swept>,
+    done: HashMap<RegionId, Swept>,
 }
 
 impl GcWorker {
@@ -145,13 +145,15 @@ impl GcWorker {
         self.raft.engine().set_garbage_rule(garbage_rule(safe_point));
         let mut led: Vec<Arc<metapb::Region>> =
             self.scheduler.raft().regions().into_iter().filter(|r| r.1).map(|r| r.0).collect();
-        self.done.retain(|id, _| led.iter().any(|region| region.id == *id));
-        led.retain(|region| self.done.get(&region.id).is_none_or(|done| done.sweep.safe_point < safe_point));
+        self.done.retain(|id, _| led.iter().any(|region| region.id() == *id));
+        led.retain(|region| {
+            self.done.get(&region.id()).is_none_or(|done| done.sweep.safe_point < safe_point)
+        });
         for region in led {
             let (version, written) =
-                (region.region_epoch.unwrap_or_default().version, self.raft.written_keys(region.id));
+                (region.region_epoch.unwrap_or_default().version, self.raft.written_keys(region.id()));
             let last =
-                self.done.get(&region.id).filter(|last| last.version == version && last.written <= written);
+                self.done.get(&region.id()).filter(|last| last.version == version && last.written <= written);
             let since = written - last.map_or(0, |last| last.written);
             if last.is_some_and(|last| !last.sweep.is_outdated(since, last.at.elapsed())) {
                 continue;
@@ -159,10 +161,10 @@ impl GcWorker {
             let sweep = Sweep { safe_point, trusts_compactions: since >= WRITTEN_MANY, ..Sweep::default() };
             match collect_region(&self.scheduler, &region, sweep).await {
                 Ok(sweep) => {
-                    self.done.insert(region.id, Swept { sweep, at: Instant::now(), version, written });
+                    self.done.insert(region.id(), Swept { sweep, at: Instant::now(), version, written });
                 }
                 // It moved or changed: the next look sees what it has become.
-                Err(error) => tracing::debug!(%error, region_id = region.id, "garbage is left for later"),
+                Err(error) => tracing::debug!(%error, region_id = %region.id(), "garbage is left for later"),
             }
         }
     }
@@ -174,7 +176,7 @@ async fn collect_region(scheduler: &Scheduler, region: &metapb::Region, mut swee
     let ctx = kvrpcpb::Context {
         region_id: region.id,
         region_epoch: region.region_epoch,
-        peer: region.peers.iter().find(|peer| peer.store_id == store_id).copied(),
+        peer: region.peers.iter().find(|peer| peer.store_id() == store_id).copied(),
         ..kvrpcpb::Context::default()
     };
     let mut from = Some(region.start_key.to_vec());

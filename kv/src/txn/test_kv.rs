@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message;
-use rutile_proto::ids::Timestamp;
+use rutile_proto::ids::{RegionId, StoreId, Timestamp};
 use rutile_proto::key::{data_end_key, data_key};
 use rutile_proto::raft_serverpb::RaftApplyState;
 use rutile_proto::{errorpb, kvrpcpb, metapb};
@@ -110,7 +110,7 @@ impl TestKv {
 
     fn put_applied(&self, batch: &mut WriteBatch, index: u64) {
         let applied = RaftApplyState { applied_index: index, ..RaftApplyState::default() };
-        batch.put(Cf::Raft, &apply_state(self.region.lock().id), &applied.encode_to_vec());
+        batch.put(Cf::Raft, &apply_state(self.region.lock().id()), &applied.encode_to_vec());
     }
 
     fn apply(&self, data: WriteData) {
@@ -245,7 +245,7 @@ impl RaftKv for TestKv {
         Ok((self.region.lock().clone(), self.term.load(Ordering::SeqCst)))
     }
 
-    fn peer_state(&self, _: u64) -> Option<PeerState> {
+    fn peer_state(&self, _: RegionId) -> Option<PeerState> {
         let term = self.term.load(Ordering::SeqCst);
         let region = self.region.lock().clone();
         Some(PeerState {
@@ -260,7 +260,7 @@ impl RaftKv for TestKv {
         })
     }
 
-    async fn await_applied(&self, _: u64, _: u64) -> RegionResult<()> {
+    async fn await_applied(&self, _: RegionId, _: u64) -> RegionResult<()> {
         Ok(())
     }
 
@@ -268,12 +268,12 @@ impl RaftKv for TestKv {
         self.try_snapshot(ctx).unwrap()
     }
 
-    fn watch_locks(&self, _: u64, watch: Option<Arc<dyn LockWatch>>) -> bool {
+    fn watch_locks(&self, _: RegionId, watch: Option<Arc<dyn LockWatch>>) -> bool {
         *self.watch.lock() = watch;
         true
     }
 
-    fn watch_records(&self, _: u64, watch: Arc<dyn RecordWatch>) -> bool {
+    fn watch_records(&self, _: RegionId, watch: Arc<dyn RecordWatch>) -> bool {
         let mut told = self.records.lock();
         if !told.as_ref().is_some_and(|told| Arc::ptr_eq(told, &watch)) {
             watch.on_lost();
@@ -302,7 +302,7 @@ impl RaftKv for TestKv {
 
     fn observe(&self, _: Arc<dyn RegionObserver>) {}
 
-    fn store_id(&self) -> u64 {
-        1
+    fn store_id(&self) -> StoreId {
+        StoreId(1)
     }
 }

@@ -148,7 +148,7 @@ async fn tell_forged(nodes: &Nodes, wait: &WaitForEntry, known: &tokio::sync::No
     };
     loop {
         let (leader, _) = nodes.wait_leader("a").await;
-        let address = nodes.pd.address_of(nodes.nodes[leader].store_id());
+        let address = nodes.pd.address_of(nodes.nodes[leader].store_id().get());
         let mut client = DeadlockClient::connect(format!("http://{address}")).await.unwrap();
         let (forged, probe) = (wait.clone(), probe.clone());
         let told = async_stream::stream! {

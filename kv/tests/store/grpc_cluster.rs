@@ -55,9 +55,9 @@ async fn three_nodes_replicate_over_the_network() {
     let region = first.raft().region_of_key(b"").unwrap();
     for node in nodes[1..].iter().flatten() {
         let id = pd.alloc_ids(1).await.unwrap();
-        let peer = metapb::Peer { id, store_id: node.store_id(), ..Default::default() };
+        let peer = metapb::Peer { id, store_id: node.store_id().get(), ..Default::default() };
         for kind in [ConfChangeType::AddLearnerNode, ConfChangeType::AddNode] {
-            let changed = async || first.raft().change_peers(region.id, None, vec![(kind, peer)]).await;
+            let changed = async || first.raft().change_peers(region.id(), None, vec![(kind, peer)]).await;
             while changed().await.is_err() {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }

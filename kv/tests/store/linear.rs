@@ -131,7 +131,8 @@ impl Run {
                 let cluster = self.cluster.read().await;
                 if let Some((leader, region)) = cluster.leader(b"r") {
                     let to = region.peers.iter().find(|p| p.store_id == id && p.role() == PeerRole::Voter);
-                    to.into_iter().for_each(|to| cluster.store(leader).store.transfer_leader(region.id, *to));
+                    to.into_iter()
+                        .for_each(|to| cluster.store(leader).store.transfer_leader(region.id(), *to));
                 }
                 "transfer"
             }

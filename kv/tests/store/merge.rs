@@ -16,7 +16,7 @@ async fn merge(cluster: &Cluster, source: &[u8], target: &[u8]) {
         if region.id == into.id {
             return;
         }
-        let _ = cluster.store(leader).store.merge(region.id, into).await;
+        let _ = cluster.store(leader).store.merge(region.id(), into).await;
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     panic!("the regions do not merge");
@@ -137,7 +137,7 @@ async fn splits_and_merges_under_load_and_faults_lose_nothing() {
             let (leader, region) = cluster.wait_leader(from.as_bytes()).await;
             let (_, target) = cluster.wait_leader(into.as_bytes()).await;
             if region.id != target.id {
-                let _ = cluster.store(leader).store.merge(region.id, target).await;
+                let _ = cluster.store(leader).store.merge(region.id(), target).await;
             }
         }
     };

@@ -125,7 +125,7 @@ async fn a_followers_read_waits_for_writes_in_flight() {
     assert_eq!(answer.error.expect("locked").locked.expect("locked").lock_version, start_ts.0);
     // The same over the wire, with ranges.
     let mut client =
-        TikvClient::connect(format!("http://{}", nodes.pd.address_of(nodes.nodes[0].store_id())))
+        TikvClient::connect(format!("http://{}", nodes.pd.address_of(nodes.nodes[0].store_id().get())))
             .await
             .unwrap();
     let mut request = ReadIndexRequest {
@@ -139,7 +139,7 @@ async fn a_followers_read_waits_for_writes_in_flight() {
     let answer = client.read_index(request.clone()).await.unwrap().into_inner();
     assert!(answer.locked.is_none() && answer.region_error.is_none() && answer.read_index > 0, "{answer:?}");
     request.context = Some(nodes.context(1, "k"));
-    let address = nodes.pd.address_of(nodes.nodes[1].store_id());
+    let address = nodes.pd.address_of(nodes.nodes[1].store_id().get());
     let mut follower = TikvClient::connect(format!("http://{address}")).await.unwrap();
     let answer = follower.read_index(request).await.unwrap().into_inner();
     assert!(answer.region_error.expect("not its leader").not_leader.is_some());

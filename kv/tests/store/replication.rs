@@ -75,7 +75,7 @@ async fn a_leader_whose_disk_is_slow_for_a_moment_stays() {
     let cluster = Cluster::start(3).await;
     cluster.replicate(b"").await;
     let (leader, region) = cluster.wait_leader(b"").await;
-    let term = |i: usize| cluster.store(i).store.peer_state(region.id).unwrap().term;
+    let term = |i: usize| cluster.store(i).store.peer_state(region.id()).unwrap().term;
     let before = term(leader);
     let (from, once) = (cluster.id(leader), std::sync::atomic::AtomicBool::new(true));
     // The transport is called on the store thread, which then does not go on, as when it waits for its disk. Followers elect after
@@ -99,7 +99,7 @@ async fn forged_messages_stop_nobody() {
     cluster.replicate(b"").await;
     let (leader, region) = cluster.wait_leader(b"").await;
     let peer = |i: usize| region.peers.iter().find(|p| p.store_id == cluster.id(i)).copied();
-    let term = cluster.store(leader).store.peer_state(region.id).unwrap().term;
+    let term = cluster.store(leader).store.peer_state(region.id()).unwrap().term;
     for victim in 0..3 {
         for kind in [
             MessageType::MsgHeartbeat,
@@ -455,7 +455,7 @@ fn versions(cluster: &Cluster) -> [usize; 3] {
 async fn modify(cluster: &Cluster, modifies: Vec<Modify>) {
     let (leader, region) = cluster.wait_leader(b"").await;
     let store = &cluster.store(leader).store;
-    let peer = region.peers.iter().find(|peer| peer.store_id == store.store_id()).copied();
+    let peer = region.peers.iter().find(|peer| peer.store_id() == store.store_id()).copied();
     let ctx = Context { region_id: region.id, region_epoch: region.region_epoch, peer, ..Context::default() };
     store.write(&ctx, WriteData::new(modifies)).await.unwrap();
 }
@@ -519,7 +519,7 @@ async fn a_peer_that_takes_a_snapshot_in_may_be_asked_to_lead() {
             // At once, whether its snapshot is there or not.
             for _ in 0..20 {
                 let (leader, region) = cluster.wait_leader(b"").await;
-                cluster.store(leader).store.transfer_leader(region.id, peer);
+                cluster.store(leader).store.transfer_leader(region.id(), peer);
                 tokio::time::sleep(Duration::from_millis(2)).await;
             }
         }

@@ -73,7 +73,7 @@ impl Cluster {
         let slot = &mut self.slots[i];
         assert!(slot.store.is_none(), "store {i} runs");
         let store = TestStore::try_start_on(&slot.config, &self.pd, |id| net.transport(id)).await.unwrap();
-        slot.id = store.store.store_id();
+        slot.id = store.store.store_id().get();
         slot.store = Some(store);
     }
 
@@ -128,7 +128,7 @@ impl Cluster {
         loop {
             let (leader, region) = self.wait_leader(key).await;
             let store = &self.store(leader).store;
-            match store.change_peers(region.id, region.region_epoch, changes.to_vec()).await {
+            match store.change_peers(region.id(), region.region_epoch, changes.to_vec()).await {
                 Ok(region) => return region,
                 Err(error) => assert!(Instant::now() < deadline, "members do not change: {error:?}"),
             }
@@ -180,7 +180,7 @@ impl Cluster {
             assert!(Instant::now() < deadline, "the leadership does not move");
             let peer = region.peers.iter().find(|p| p.store_id == self.id(to) && p.role() == PeerRole::Voter);
             if let Some(peer) = peer {
-                self.store(leader).store.transfer_leader(region.id, *peer);
+                self.store(leader).store.transfer_leader(region.id(), *peer);
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
         }

@@ -18,9 +18,10 @@ use parking_lot::Mutex;
 use rutile_kv::config::Config;
 use rutile_kv::engine::{Cf, Engine, RaftLog};
 use rutile_kv::pd_client::{Error, PdClient, Result};
-use rutile_kv::raftstore::store::bootstrap;
-use rutile_kv::raftstore::{Modify, NoTransport, RaftKv, RaftStore, StoreOptions, Transport, WriteData};
-use rutile_proto::ids::{ClusterId, Timestamp};
+use rutile_kv::raftstore::{
+    Modify, NoTransport, RaftKv, RaftStore, StoreOptions, Transport, WriteData, bootstrap,
+};
+use rutile_proto::ids::{ClusterId, RegionId, StoreId, Timestamp};
 use rutile_proto::{kvrpcpb, metapb, pdpb};
 use tokio::sync::mpsc;
 
@@ -127,7 +128,7 @@ impl PdClient for MemoryPd {
         self.stores.lock().insert(store.id, store);
         Ok(())
     }
-    async fn get_store(&self, store_id: u64) -> Result<metapb::Store> {
+    async fn get_store(&self, StoreId(store_id): StoreId) -> Result<metapb::Store> {
         let known = self.stores.lock().get(&store_id).cloned();
         known.ok_or_else(|| Error::Refused(format!("invalid store ID {store_id}, not found")))
     }
@@ -137,7 +138,10 @@ impl PdClient for MemoryPd {
     async fn get_region(&self, _key: &[u8]) -> Result<Option<(metapb::Region, Option<metapb::Peer>)>> {
         Ok(None)
     }
-    async fn get_region_by_id(&self, id: u64) -> Result<Option<(metapb::Region, Option<metapb::Peer>)>> {
+    async fn get_region_by_id(
+        &self,
+        RegionId(id): RegionId,
+    ) -> Result<Option<(metapb::Region, Option<metapb::Peer>)>> {
         Ok(self.regions.lock().iter().find(|r| r.id == id).map(|r| (r.clone(), None)))
     }
     async fn timestamps(&self, count: u32) -> Result<Timestamp> {
@@ -226,7 +230,7 @@ impl TestStore {
         let meta = metapb::Store { id: ident.store_id, ..Default::default() };
         bootstrap::bootstrap(&engine, pd, &meta).await.map_err(|e| text(&e))?;
         let options = StoreOptions {
-            store_id: ident.store_id,
+            store_id: ident.store_id(),
             config: config.raft.clone(),
             engine: engine.clone(),
             raft_log: log.clone(),

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use parking_lot::{Condvar, Mutex};
 use raft::eraftpb::{Message, MessageType};
 use rutile_kv::raftstore::{RaftRouter, SnapshotSource, Transport};
+use rutile_proto::ids::{RegionId, StoreId};
 use rutile_proto::raft_serverpb::RaftMessage;
 
 /// What happens to a message.
@@ -132,7 +133,7 @@ impl Net {
 
     fn lost(&self, message: &RaftMessage) {
         if let (Some(router), Some(to)) = (self.router(ends(message).0), message.to_peer) {
-            router.unreachable(message.region_id, to.id);
+            router.unreachable(message.region_id(), to.id());
         }
     }
 
@@ -198,7 +199,7 @@ impl Transport for NetTransport {
             let chunks = source.chunks().map(|chunk| chunk.expect("the engine can be read"));
             let arrived = target.is_some_and(|target| target.receive_snapshot(message, chunks).is_ok());
             net.0.snapshots.fetch_add(u64::from(arrived), Ordering::SeqCst);
-            own.snapshot_sent(region_id, to.id, arrived);
+            own.snapshot_sent(RegionId(region_id), to.id(), arrived);
         });
     }
 
@@ -209,6 +210,6 @@ impl Transport for NetTransport {
             routers.values().cloned().collect()
         };
         // As a broken connection would tell.
-        others.iter().for_each(|other| other.store_unreachable(self.store_id));
+        others.iter().for_each(|other| other.store_unreachable(StoreId(self.store_id)));
     }
 }

@@ -62,10 +62,10 @@ impl Nodes {
         let region = all.nodes[0].raft().region_of_key(b"").unwrap();
         for node in &all.nodes[1..] {
             let id = all.pd.alloc_ids(1).await.unwrap();
-            let peer = metapb::Peer { id, store_id: node.store_id(), ..Default::default() };
+            let peer = metapb::Peer { id, store_id: node.store_id().get(), ..Default::default() };
             for kind in [ConfChangeType::AddLearnerNode, ConfChangeType::AddNode] {
                 let change =
-                    async || all.nodes[0].raft().change_peers(region.id, None, vec![(kind, peer)]).await;
+                    async || all.nodes[0].raft().change_peers(region.id(), None, vec![(kind, peer)]).await;
                 while change().await.is_err() {
                     tokio::time::sleep(POLL).await;
                 }
@@ -126,8 +126,8 @@ impl Nodes {
             assert!(Instant::now() < deadline, "the leadership of {key} does not move");
             let raft = self.nodes[leader].raft();
             let region = raft.region_of_key(&txn_pd_key(key.as_bytes())).unwrap();
-            let peer = region.peers.iter().find(|p| p.store_id == self.nodes[to].store_id()).unwrap();
-            raft.transfer_leader(ctx.region_id, *peer);
+            let peer = region.peers.iter().find(|p| p.store_id() == self.nodes[to].store_id()).unwrap();
+            raft.transfer_leader(ctx.region_id(), *peer);
             tokio::time::sleep(POLL * 10).await;
         }
     }

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use prost::Message as _;
+use rutile_proto::ids::{PeerId, RegionId, StoreId};
 use rutile_proto::metapb::{self, NodeState, Peer, Region, Store, StoreState};
 use rutile_proto::pdpb::{self, RegionHeartbeatRequest, StoreStats};
 use tokio::sync::Notify;
@@ -47,8 +48,8 @@ pub struct View {
 /// Regions that differ from what is stored.
 #[derive(Debug, Default)]
 struct Dirty {
-    changed: BTreeSet<u64>,
-    removed: BTreeSet<u64>,
+    changed: BTreeSet<RegionId>,
+    removed: BTreeSet<RegionId>,
 }
 
 /// Why a bootstrap or a store is refused.
@@ -151,7 +152,7 @@ impl Cluster {
             Ok(store) => store,
             Err(refused) => return Ok(Err(Refused::Store(refused))),
         };
-        let unchanged = self.view().stores.get(store.id).is_some_and(|known| known.meta == store);
+        let unchanged = self.view().stores.get(store.id()).is_some_and(|known| known.meta == store);
         if !unchanged {
             let batch = SystemBatch::default().put(id_key(STORE_PREFIX, store.id), store.encode_to_vec());
             self.store.write_system(batch).await?;
@@ -163,7 +164,7 @@ impl Cluster {
     /// Changes whether a store stays, leaves or is gone. `Err`: why not, in words for people.
     pub async fn set_store_state(
         &self,
-        id: u64,
+        id: StoreId,
         state: StoreState,
         now_ms: u64,
     ) -> Result<std::result::Result<(), String>> {
@@ -182,7 +183,7 @@ impl Cluster {
             StoreState::Tombstone => NodeState::Removed,
         } as i32;
         if meta != info.meta {
-            let batch = SystemBatch::default().put(id_key(STORE_PREFIX, id), meta.encode_to_vec());
+            let batch = SystemBatch::default().put(id_key(STORE_PREFIX, id.get()), meta.encode_to_vec());
             self.store.write_system(batch).await?;
             self.view.write().stores.put(meta, now_ms);
         }
@@ -202,15 +203,15 @@ impl Cluster {
         hot_bytes_per_s: u64,
     ) -> std::result::Result<Update, String> {
         let Some(meta) = heartbeat.region.clone() else { return Err("invalid request, no region".into()) };
-        if meta.id == 0 || meta.region_epoch.is_none() || meta.peers.is_empty() {
-            return Err(format!("invalid region {}: id, epoch and peers must be set", meta.id));
+        if meta.id() == RegionId::UNSET || meta.region_epoch.is_none() || meta.peers.is_empty() {
+            return Err(format!("invalid region {}: id, epoch and peers must be set", meta.id()));
         }
         if !meta.end_key.is_empty() && meta.start_key >= meta.end_key {
-            return Err(format!("invalid region {}: its range is empty", meta.id));
+            return Err(format!("invalid region {}: its range is empty", meta.id()));
         }
         let (flow, heard_ms) = {
             let view = self.view();
-            view.regions.by_id(meta.id).map_or_else(Default::default, |known| (known.flow, known.heard_ms))
+            view.regions.by_id(meta.id()).map_or_else(Default::default, |known| (known.flow, known.heard_ms))
         };
         let flow = match heard_ms {
             0 => flow,
@@ -243,20 +244,20 @@ impl Cluster {
     pub fn report_split(&self, regions: Vec<Region>, now_ms: u64) {
         let leader_store = {
             let view = self.view();
-            regions.iter().find_map(|r| view.regions.by_id(r.id)?.leader.map(|leader| leader.store_id))
+            regions.iter().find_map(|r| view.regions.by_id(r.id())?.leader.map(|leader| leader.store_id()))
         };
         for meta in regions {
-            if meta.id == 0 || meta.region_epoch.is_none() {
+            if meta.id() == RegionId::UNSET || meta.region_epoch.is_none() {
                 continue;
             }
-            let on_store = |peer: &&Peer| Some(peer.store_id) == leader_store;
+            let on_store = |peer: &&Peer| Some(peer.store_id()) == leader_store;
             let leader = meta.peers.iter().find(on_store).copied();
             self.update_region(RegionInfo { meta, leader, split_ms: now_ms, ..Default::default() });
         }
     }
 
     fn update_region(&self, info: RegionInfo) -> Update {
-        let id = info.meta.id;
+        let id = info.meta.id();
         let mut view = self.view.write();
         let update = view.regions.update(info);
         if let Update::Changed { removed } = &update {
@@ -300,13 +301,13 @@ impl Cluster {
                 };
                 for id in &taken.changed {
                     if let Some(info) = view.regions.by_id(*id) {
-                        batch = batch.put(id_key(REGION_PREFIX, *id), encode_region(info));
+                        batch = batch.put(id_key(REGION_PREFIX, id.get()), encode_region(info));
                     }
                 }
                 taken
             };
             for id in &taken.removed {
-                batch = batch.delete(id_key(REGION_PREFIX, *id));
+                batch = batch.delete(id_key(REGION_PREFIX, id.get()));
             }
             if batch.puts.is_empty() && batch.deletes.is_empty() {
                 return Ok(());
@@ -360,14 +361,14 @@ fn load(store: &Replicated, now_ms: u64) -> Result<View> {
 
 fn check_first_region(store: &Store, region: &Region) -> std::result::Result<(), String> {
     let fail = |what: &str| Err(format!("invalid bootstrap request: {what}"));
-    if region.id == 0 || region.region_epoch.is_none() {
+    if region.id() == RegionId::UNSET || region.region_epoch.is_none() {
         return fail("the region needs an id and an epoch");
     }
     if !region.start_key.is_empty() || !region.end_key.is_empty() {
         return fail("the first region must cover all keys");
     }
     match region.peers.as_slice() {
-        [peer] if peer.id != 0 && peer.store_id == store.id => Ok(()),
+        [peer] if peer.id() != PeerId::UNSET && peer.store_id() == store.id() => Ok(()),
         _ => fail("the first region must have one peer, on the first store"),
     }
 }

@@ -7,6 +7,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use rutile_proto::ids::RegionId;
 use rutile_proto::metapb::{Peer, PeerRole, Region, RegionEpoch};
 use rutile_proto::pdpb::PeerStats;
 
@@ -107,7 +108,7 @@ pub enum Update {
     /// Range, epoch, peers or leader changed; these regions were pushed out.
     Changed {
         /// Ids of the regions that are no longer in the tree.
-        removed: Vec<u64>,
+        removed: Vec<RegionId>,
     },
 }
 
@@ -115,7 +116,7 @@ pub enum Update {
 #[derive(Debug, Default)]
 pub struct RegionTree {
     by_start: BTreeMap<Bytes, Arc<RegionInfo>>,
-    start_of: HashMap<u64, Bytes>,
+    start_of: HashMap<RegionId, Bytes>,
 }
 
 impl RegionTree {
@@ -133,7 +134,7 @@ impl RegionTree {
 
     /// By id.
     #[must_use]
-    pub fn by_id(&self, id: u64) -> Option<&Arc<RegionInfo>> {
+    pub fn by_id(&self, id: RegionId) -> Option<&Arc<RegionInfo>> {
         self.by_start.get(self.start_of.get(&id)?)
     }
 
@@ -177,7 +178,7 @@ impl RegionTree {
     /// Takes what a leader tells.
     pub fn update(&mut self, mut region: RegionInfo) -> Update {
         let epoch = region.epoch();
-        let known = self.by_id(region.meta.id).cloned();
+        let known = self.by_id(region.meta.id()).cloned();
         if let Some(known) = &known {
             let old = known.epoch();
             let older_epoch = epoch.version < old.version || epoch.conf_ver < old.conf_ver;
@@ -188,7 +189,7 @@ impl RegionTree {
         }
         let overlapping: Vec<Arc<RegionInfo>> = self
             .scan(&region.meta.start_key, &region.meta.end_key)
-            .filter(|other| other.meta.id != region.meta.id)
+            .filter(|other| other.meta.id() != region.meta.id())
             .cloned()
             .collect();
         if overlapping.iter().any(|other| epoch.version < other.epoch().version) {
@@ -206,12 +207,12 @@ impl RegionTree {
             }
             self.by_start.remove(&known.meta.start_key);
         }
-        let removed: Vec<u64> = overlapping.iter().map(|other| other.meta.id).collect();
+        let removed: Vec<RegionId> = overlapping.iter().map(|other| other.meta.id()).collect();
         for other in overlapping {
             self.by_start.remove(&other.meta.start_key);
-            self.start_of.remove(&other.meta.id);
+            self.start_of.remove(&other.meta.id());
         }
-        self.start_of.insert(region.meta.id, region.meta.start_key.clone());
+        self.start_of.insert(region.meta.id(), region.meta.start_key.clone());
         self.by_start.insert(region.meta.start_key.clone(), Arc::new(region));
         if same { Update::Statistics } else { Update::Changed { removed } }
     }
@@ -242,7 +243,7 @@ mod tests {
         let mut tree = RegionTree::default();
         let mut split_ms = |start, end, version| {
             tree.update(RegionInfo { split_ms: version, ..region(1, start, end, version) });
-            tree.by_id(1).map(|region| region.split_ms)
+            tree.by_id(RegionId(1)).map(|region| region.split_ms)
         };
         assert_eq!(split_ms("", "", 1), Some(1));
         assert_eq!(split_ms("", "d", 2), Some(2));
@@ -267,7 +268,7 @@ mod tests {
         assert_eq!(ids(tree.scan(b"c", b"")), [2, 3]);
         assert_eq!(ids(tree.scan(b"", b"b")), [1]);
         assert_eq!(ids(tree.scan(b"a", b"bb")), [1, 2]);
-        assert_eq!(tree.by_id(3).map(|r| r.meta.start_key.clone()), Some("d".into()));
+        assert_eq!(tree.by_id(RegionId(3)).map(|r| r.meta.start_key.clone()), Some("d".into()));
         assert_eq!(tree.update(region(2, "b", "d", 1)), Update::Statistics);
     }
 
@@ -291,9 +292,9 @@ mod tests {
         let mut tree = RegionTree::default();
         tree.update(region(1, "", "m", 2));
         tree.update(region(2, "m", "", 2));
-        assert_eq!(tree.update(region(1, "", "", 3)), Update::Changed { removed: vec![2] });
+        assert_eq!(tree.update(region(1, "", "", 3)), Update::Changed { removed: vec![RegionId(2)] });
         assert_eq!(tree.update(region(2, "m", "", 2)), Update::Stale);
-        assert_eq!(tree.by_id(2), None);
+        assert_eq!(tree.by_id(RegionId(2)), None);
         let mut old_leader = region(1, "", "", 3);
         old_leader.term = 4;
         assert_eq!(tree.update(old_leader), Update::Stale);

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use rutile_proto::ids::StoreId;
 use rutile_proto::metapb::{Store, StoreState};
 use rutile_proto::pdpb::StoreStats;
 
@@ -41,7 +42,7 @@ pub enum StoreRefused {
     /// The id is 0 or the address is empty.
     Invalid(String),
     /// The store was removed for good.
-    Tombstone(u64),
+    Tombstone(StoreId),
     /// Another store has this address.
     DuplicateAddress(String),
 }
@@ -49,13 +50,13 @@ pub enum StoreRefused {
 /// All stores.
 #[derive(Debug, Default)]
 pub struct Stores {
-    by_id: BTreeMap<u64, Arc<StoreInfo>>,
+    by_id: BTreeMap<StoreId, Arc<StoreInfo>>,
 }
 
 impl Stores {
     /// By id.
     #[must_use]
-    pub fn get(&self, id: u64) -> Option<&Arc<StoreInfo>> {
+    pub fn get(&self, id: StoreId) -> Option<&Arc<StoreInfo>> {
         self.by_id.get(&id)
     }
 
@@ -66,7 +67,7 @@ impl Stores {
 
     /// What would be stored for a store that introduces itself.
     pub fn check(&self, mut store: Store) -> Result<Store, StoreRefused> {
-        if store.id == 0 {
+        if store.id() == StoreId::UNSET {
             return Err(StoreRefused::Invalid("invalid put store request: store id is 0".into()));
         }
         if store.address.is_empty() || store.address.contains("://") {
@@ -77,17 +78,18 @@ impl Stores {
         }
         if let Some(other) = self
             .iter()
-            .find(|o| o.meta.id != store.id && !o.is_tombstone() && o.meta.address == store.address)
+            .find(|o| o.meta.id() != store.id() && !o.is_tombstone() && o.meta.address == store.address)
         {
             let text = format!(
                 "duplicated store address: {} is used by store {}; choose another with --addr, or decommission that store",
-                store.address, other.meta.id
+                store.address,
+                other.meta.id()
             );
             return Err(StoreRefused::DuplicateAddress(text));
         }
-        if let Some(known) = self.get(store.id) {
+        if let Some(known) = self.get(store.id()) {
             if known.is_tombstone() {
-                return Err(StoreRefused::Tombstone(store.id));
+                return Err(StoreRefused::Tombstone(store.id()));
             }
             // Whether a store is on its way out is our decision, not the store's.
             store.state = known.meta.state;
@@ -102,8 +104,8 @@ impl Stores {
 
     /// Takes a store's description; one that was not known counts as heard of now.
     pub fn put(&mut self, meta: Store, now_ms: u64) {
-        let mut info = self.by_id.get(&meta.id).map(|info| info.as_ref().clone()).unwrap_or_default();
-        let id = meta.id;
+        let mut info = self.by_id.get(&meta.id()).map(|info| info.as_ref().clone()).unwrap_or_default();
+        let id = meta.id();
         info.meta = meta;
         if info.heard_ms == 0 {
             info.heard_ms = now_ms;
@@ -113,7 +115,7 @@ impl Stores {
 
     /// Takes a heartbeat; false when the store is unknown.
     pub fn heartbeat(&mut self, stats: StoreStats, now_ms: u64) -> bool {
-        let Some(info) = self.by_id.get_mut(&stats.store_id) else { return false };
+        let Some(info) = self.by_id.get_mut(&stats.store_id()) else { return false };
         let info = Arc::make_mut(info);
         info.stats = Some(stats);
         info.last_heartbeat_ms = now_ms;

@@ -1,5 +1,6 @@
 //! Evens out the number of regions that stores lead, by handing single regions over. No data moves.
 
+use rutile_proto::ids::PeerId;
 use rutile_proto::metapb::PeerRole;
 
 use super::proposal::{Goal, Kind, Proposal};
@@ -17,18 +18,18 @@ pub fn schedule(view: &ClusterView<'_>, seed: u64, count: usize) -> Vec<Proposal
             break;
         }
         let Some(leader) = region.leader.filter(|_| view.is_idle(region)) else { continue };
-        let Some(source) = stores.iter().position(|store| store.id == leader.store_id) else { continue };
+        let Some(source) = stores.iter().position(|store| store.id == leader.store_id()) else { continue };
         let largest = stores.iter().map(|store| store.leaders).max().unwrap_or(0);
         if stores[source].leaders < largest {
             continue;
         }
-        let is_well = |id: u64| {
-            region.pending_peers.iter().all(|peer| peer.id != id)
-                && region.down_peers.iter().all(|down| down.peer.is_none_or(|peer| peer.id != id))
+        let is_well = |id: PeerId| {
+            region.pending_peers.iter().all(|peer| peer.id() != id)
+                && region.down_peers.iter().all(|down| down.peer.is_none_or(|peer| peer.id() != id))
         };
-        let followers = region.meta.peers.iter().filter(|p| p.role() == PeerRole::Voter && is_well(p.id));
+        let followers = region.meta.peers.iter().filter(|p| p.role() == PeerRole::Voter && is_well(p.id()));
         let target = followers
-            .filter_map(|peer| stores.iter().position(|store| store.id == peer.store_id))
+            .filter_map(|peer| stores.iter().position(|store| store.id == peer.store_id()))
             .filter(|at| *at != source && stores[*at].can_take_leader())
             .min_by_key(|at| (stores[*at].leaders, stores[*at].id));
         let Some(target) = target else { continue };
@@ -39,11 +40,11 @@ pub fn schedule(view: &ClusterView<'_>, seed: u64, count: usize) -> Vec<Proposal
         stores[target].leaders += 1;
         let voters = region.meta.peers.iter().filter(|peer| peer.role() == PeerRole::Voter);
         proposals.push(Proposal {
-            region_id: region.meta.id,
+            region_id: region.meta.id(),
             reason: "balance-leader",
             kind: Kind::Leader,
             goal: Goal::Place {
-                voters: voters.map(|peer| peer.store_id).collect(),
+                voters: voters.map(|peer| peer.store_id()).collect(),
                 leader: Some(stores[target].id),
             },
         });

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use rutile_proto::ids::StoreId;
+
 use super::placement::isolation;
 use super::proposal::{Goal, Kind, Proposal};
 use super::view::{ClusterView, Health, StoreView};
@@ -26,7 +28,7 @@ pub fn schedule(view: &ClusterView<'_>, seed: u64, count: usize) -> Vec<Proposal
             if proposals.len() >= count {
                 return proposals;
             }
-            if !view.is_healthy(region) || proposals.iter().any(|p| p.region_id == region.meta.id) {
+            if !view.is_healthy(region) || proposals.iter().any(|p| p.region_id == region.meta.id()) {
                 continue;
             }
             let Some((source, target)) = best_move(view, &stores, region, total, leaders_too) else {
@@ -36,12 +38,13 @@ pub fn schedule(view: &ClusterView<'_>, seed: u64, count: usize) -> Vec<Proposal
             stores[source].removing += 1;
             stores[target].peers += 1;
             stores[target].adding += 1;
-            let mut voters: BTreeSet<u64> = region.meta.peers.iter().map(|peer| peer.store_id).collect();
+            let mut voters: BTreeSet<StoreId> =
+                region.meta.peers.iter().map(|peer| peer.store_id()).collect();
             voters.remove(&stores[source].id);
             voters.insert(stores[target].id);
             let goal = Goal::Place { voters, leader: None };
             proposals.push(Proposal {
-                region_id: region.meta.id,
+                region_id: region.meta.id(),
                 reason: "balance-region",
                 kind: Kind::Region,
                 goal,
@@ -60,8 +63,8 @@ fn best_move(
     leaders_too: bool,
 ) -> Option<(usize, usize)> {
     let labels = &view.config.location_labels;
-    let held = |id: u64| region.meta.peers.iter().any(|peer| peer.store_id == id);
-    let leads = |id: u64| region.leader.is_some_and(|leader| leader.store_id == id);
+    let held = |id: StoreId| region.meta.peers.iter().any(|peer| peer.store_id() == id);
+    let leads = |id: StoreId| region.leader.is_some_and(|leader| leader.store_id() == id);
     let source = (0..stores.len())
         .filter(|at| held(stores[*at].id) && (leaders_too || !leads(stores[*at].id)))
         .filter(|at| stores[*at].removing < view.config.store_limit)

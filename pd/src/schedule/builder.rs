@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use rutile_proto::ids::{PeerId, StoreId};
 use rutile_proto::metapb::{Peer, PeerRole};
 
 use super::operator::Step;
@@ -14,7 +15,7 @@ use crate::cluster::region_tree::RegionInfo;
 #[must_use]
 pub fn new_peers(region: &RegionInfo, goal: &Goal) -> u64 {
     let Goal::Place { voters, .. } = goal else { return 0 };
-    voters.iter().filter(|id| region.meta.peers.iter().all(|peer| peer.store_id != **id)).count() as u64
+    voters.iter().filter(|id| region.meta.peers.iter().all(|peer| peer.store_id() != **id)).count() as u64
 }
 
 /// Steps to a goal within one region.
@@ -22,7 +23,7 @@ pub fn build(
     cluster: &ClusterView<'_>,
     region: &RegionInfo,
     goal: &Goal,
-    new_ids: impl Iterator<Item = u64>,
+    new_ids: impl Iterator<Item = PeerId>,
 ) -> Result<Vec<Step>, String> {
     match goal {
         Goal::LeaveJoint => leave_joint(cluster, region),
@@ -38,15 +39,15 @@ pub fn build(
 /// which stores may get the lead.
 pub fn place(
     region: &RegionInfo,
-    voters: &BTreeSet<u64>,
-    leader: Option<u64>,
-    can_lead: impl Fn(u64) -> bool,
-    mut new_ids: impl Iterator<Item = u64>,
+    voters: &BTreeSet<StoreId>,
+    leader: Option<StoreId>,
+    can_lead: impl Fn(StoreId) -> bool,
+    mut new_ids: impl Iterator<Item = PeerId>,
 ) -> Result<Vec<Step>, String> {
     if voters.is_empty() || leader.is_some_and(|leader| !voters.contains(&leader)) {
         return Err("the goal has no voter, or none where it wants the leader".into());
     }
-    let peer_on = |store: u64| region.meta.peers.iter().find(|peer| peer.store_id == store).copied();
+    let peer_on = |store: StoreId| region.meta.peers.iter().find(|peer| peer.store_id() == store).copied();
     let (mut steps, mut promote) = (Vec::new(), Vec::new());
     for store_id in voters {
         match peer_on(*store_id) {
@@ -54,20 +55,25 @@ pub fn place(
             Some(peer) => promote.push(peer),
             None => {
                 let id = new_ids.next().ok_or("no id for a new peer")?;
-                let peer =
-                    Peer { id, store_id: *store_id, role: PeerRole::Learner as i32, is_witness: false };
+                let peer = Peer {
+                    id: id.get(),
+                    store_id: store_id.get(),
+                    role: PeerRole::Learner as i32,
+                    is_witness: false,
+                };
                 steps.push(Step::AddLearner(peer));
                 promote.push(peer);
             }
         }
     }
     let leaving: Vec<Peer> =
-        region.meta.peers.iter().filter(|peer| !voters.contains(&peer.store_id)).copied().collect();
+        region.meta.peers.iter().filter(|peer| !voters.contains(&peer.store_id())).copied().collect();
     let demote: Vec<Peer> = leaving.iter().filter(|peer| peer.role() == PeerRole::Voter).copied().collect();
-    let leads = region.leader.map_or(0, |leader| leader.store_id);
-    let goes = |store: u64| demote.iter().any(|peer| peer.store_id == store);
+    let leads = region.leader.map_or(StoreId::UNSET, |leader| leader.store_id());
+    let goes = |store: StoreId| demote.iter().any(|peer| peer.store_id() == store);
     // An old voter that stays can take the lead before anything changes; a new one only in or after the joint state.
-    let stays = |store: &u64| peer_on(*store).is_some_and(|p| p.role() == PeerRole::Voter) && !goes(*store);
+    let stays =
+        |store: &StoreId| peer_on(*store).is_some_and(|p| p.role() == PeerRole::Voter) && !goes(*store);
     let heir = leader.or_else(|| {
         let candidates = || voters.iter().copied().filter(|store| can_lead(*store));
         candidates().find(|store| stays(store)).or_else(|| candidates().next())
@@ -102,14 +108,14 @@ pub fn place(
 /// Steps out of a joint state that nobody looks after; a leader that loses its vote hands over first.
 pub fn leave_joint(view: &ClusterView<'_>, region: &RegionInfo) -> Result<Vec<Step>, String> {
     let leader = region.leader.ok_or("the region has no leader")?;
-    let role = region.meta.peers.iter().find(|peer| peer.id == leader.id).map(Peer::role);
+    let role = region.meta.peers.iter().find(|peer| peer.id() == leader.id()).map(Peer::role);
     let mut steps = Vec::new();
     if role == Some(PeerRole::DemotingVoter) {
         let votes = |peer: &&Peer| matches!(peer.role(), PeerRole::Voter | PeerRole::IncomingVoter);
         let can_lead =
-            |peer: &&Peer| view.stores.get(&peer.store_id).is_some_and(|store| store.health == Health::Up);
+            |peer: &&Peer| view.stores.get(&peer.store_id()).is_some_and(|store| store.health == Health::Up);
         let heir = region.meta.peers.iter().filter(votes).find(can_lead);
-        steps.push(Step::TransferLeader(heir.ok_or("no store can take the lead")?.store_id));
+        steps.push(Step::TransferLeader(heir.ok_or("no store can take the lead")?.store_id()));
     }
     steps.push(Step::LeaveJoint);
     Ok(steps)
@@ -136,7 +142,13 @@ mod tests {
     }
 
     fn plan(from: &str, to: &[u64], leader: Option<u64>) -> String {
-        let steps = place(&region(from), &to.iter().copied().collect(), leader, |_| true, 900..);
+        let steps = place(
+            &region(from),
+            &to.iter().copied().map(StoreId).collect(),
+            leader.map(StoreId),
+            |_| true,
+            (900..).map(PeerId),
+        );
         let steps = steps.unwrap();
         steps.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
     }
@@ -191,7 +203,10 @@ mod tests {
         ] {
             assert_eq!(plan(from, to, leader), steps, "{from} to {to:?} led by {leader:?}");
         }
-        assert!(place(&region("1L 2 3"), &BTreeSet::new(), None, |_| true, 1..).is_err());
-        assert!(place(&region("1L 2"), &BTreeSet::from([2]), None, |_| false, 1..).is_err());
+        assert!(place(&region("1L 2 3"), &BTreeSet::new(), None, |_| true, (1..).map(PeerId)).is_err());
+        assert!(
+            place(&region("1L 2"), &BTreeSet::from([StoreId(2)]), None, |_| false, (1..).map(PeerId))
+                .is_err()
+        );
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use rutile_proto::ids::{RegionId, StoreId};
 use rutile_proto::pdpb::RegionHeartbeatResponse;
 
 use super::config::ScheduleConfig;
@@ -20,7 +21,7 @@ const HISTORY_MAX: usize = 1024;
 /// All operators.
 #[derive(Debug, Default)]
 pub struct Controller {
-    running: BTreeMap<u64, Running>,
+    running: BTreeMap<RegionId, Running>,
     ended: VecDeque<Operator>,
     counts: BTreeMap<(String, &'static str), u64>,
 }
@@ -70,11 +71,11 @@ impl Controller {
 
     /// Takes what a region's leader tells; the answer is what it shall do now.
     pub fn on_heartbeat(&mut self, region: &RegionInfo, now_ms: u64) -> Option<RegionHeartbeatResponse> {
-        let running = self.running.get_mut(&region.meta.id)?;
+        let running = self.running.get_mut(&region.meta.id())?;
         running.operator.advance(region, now_ms);
         if running.operator.status != Status::Running {
             let status = running.operator.status;
-            self.end(region.meta.id, status);
+            self.end(region.meta.id(), status);
             return None;
         }
         running.sent_ms = now_ms;
@@ -112,9 +113,9 @@ impl Controller {
     }
 
     /// Ends the operators that need a store of these: it was lost or is leaving. What is left half done is seen to anew.
-    pub fn give_up_on(&mut self, stores: &[u64]) {
+    pub fn give_up_on(&mut self, stores: &[StoreId]) {
         let stranded = |running: &Running| stores.iter().any(|store| running.operator.needs(*store));
-        let ids: Vec<u64> =
+        let ids: Vec<RegionId> =
             self.running.iter().filter(|(_, running)| stranded(running)).map(|(id, _)| *id).collect();
         for id in ids {
             self.end(id, Status::Cancelled);
@@ -122,10 +123,10 @@ impl Controller {
     }
 
     /// Ends an operator by hand; false when there is none. Both halves of a merge end.
-    pub fn cancel(&mut self, region_id: u64) -> bool {
+    pub fn cancel(&mut self, region_id: RegionId) -> bool {
         let Some(running) = self.running.get(&region_id) else { return false };
         let partner = running.operator.steps.iter().find_map(|step| match step {
-            Step::Merge(target) => Some(target.id),
+            Step::Merge(target) => Some(target.id()),
             Step::AwaitMerge { source } => Some(*source),
             _ => None,
         });
@@ -136,7 +137,7 @@ impl Controller {
         true
     }
 
-    fn end(&mut self, region_id: u64, status: Status) {
+    fn end(&mut self, region_id: RegionId, status: Status) {
         let Some(mut running) = self.running.remove(&region_id) else { return };
         running.operator.status = status;
         *self.counts.entry((running.operator.reason.clone(), status.name())).or_default() += 1;
@@ -151,7 +152,7 @@ impl Controller {
 
     /// Whether a region has one under way.
     #[must_use]
-    pub fn is_running(&self, region_id: u64) -> bool {
+    pub fn is_running(&self, region_id: RegionId) -> bool {
         self.running.contains_key(&region_id)
     }
 
@@ -162,7 +163,7 @@ impl Controller {
 
     /// Of a region: under way, or the last one that ended.
     #[must_use]
-    pub fn of_region(&self, region_id: u64) -> Option<&Operator> {
+    pub fn of_region(&self, region_id: RegionId) -> Option<&Operator> {
         let running = self.running.get(&region_id).map(|running| &running.operator);
         running.or_else(|| self.ended.iter().rev().find(|operator| operator.region_id == region_id))
     }
@@ -194,7 +195,7 @@ impl Controller {
                 store.peers -= 1;
             }
             let region = regions.by_id(operator.region_id);
-            let leads = region.and_then(|region| region.leader).map(|leader| leader.store_id);
+            let leads = region.and_then(|region| region.leader).map(|leader| leader.store_id());
             if let (Some(from), Some(to)) = (leads, operator.leader_goes_to())
                 && from != to
             {
@@ -219,6 +220,7 @@ fn has_action(answer: &RegionHeartbeatResponse) -> bool {
 mod tests {
     use std::collections::BTreeSet;
 
+    use rutile_proto::ids::PeerId;
     use rutile_proto::metapb::{Peer, PeerRole, Region, RegionEpoch};
 
     use super::*;
@@ -239,7 +241,14 @@ mod tests {
     fn heartbeats_lead_from_step_to_step() {
         use PeerRole::{DemotingVoter, IncomingVoter, Learner, Voter};
         let start = region(1, &[(1, Voter), (2, Voter), (3, Voter)], 1);
-        let steps = builder::place(&start, &BTreeSet::from([1, 2, 4]), None, |_| true, 4..).unwrap();
+        let steps = builder::place(
+            &start,
+            &BTreeSet::from([1, 2, 4].map(StoreId)),
+            None,
+            |_| true,
+            (4..).map(PeerId),
+        )
+        .unwrap();
         let mut controller = Controller::default();
         let operator = |kind| Operator::new(&start, "test", kind, steps.clone(), 0);
         controller.add(operator(Kind::Region)).unwrap();
@@ -260,7 +269,7 @@ mod tests {
         assert_eq!(controller.on_heartbeat(&left, 50).unwrap().change_peer.unwrap().change_type, 1);
         let end = region(7, &[(1, Voter), (2, Voter), (4, Voter)], 1);
         assert_eq!(controller.on_heartbeat(&end, 60), None);
-        assert_eq!(controller.of_region(1).unwrap().status, Status::Success);
+        assert_eq!(controller.of_region(RegionId(1)).unwrap().status, Status::Success);
         assert_eq!(controller.running().count(), 0);
     }
 
@@ -269,7 +278,7 @@ mod tests {
         use PeerRole::Voter;
         let start = region(1, &[(1, Voter), (2, Voter)], 1);
         let transfer = || {
-            let steps = vec![Step::TransferLeader(2)];
+            let steps = vec![Step::TransferLeader(StoreId(2))];
             Operator::new(&start, "test", Kind::Leader, steps, 101_000)
         };
         let mut controller = Controller::default();
@@ -277,7 +286,7 @@ mod tests {
         let mut split = start.clone();
         split.meta.region_epoch = Some(RegionEpoch { conf_ver: 1, version: 2 });
         assert_eq!(controller.on_heartbeat(&split, 2_000), None);
-        assert_eq!(controller.of_region(1).unwrap().status, Status::Cancelled);
+        assert_eq!(controller.of_region(RegionId(1)).unwrap().status, Status::Cancelled);
 
         controller.add(transfer()).unwrap();
         let mut tree = RegionTree::default();
@@ -286,14 +295,14 @@ mod tests {
         assert_eq!(controller.tick(&tree, 103_000).len(), 0);
         assert_eq!(controller.tick(&tree, 108_000).len(), 1, "sent again");
         assert_eq!(controller.tick(&tree, 200_000).len(), 0);
-        assert_eq!(controller.of_region(1).unwrap().status, Status::Timeout);
+        assert_eq!(controller.of_region(RegionId(1)).unwrap().status, Status::Timeout);
         controller.add(transfer()).unwrap();
-        controller.give_up_on(&[3]);
-        assert!(controller.is_running(1));
-        controller.give_up_on(&[2]);
-        assert!(!controller.is_running(1), "the store that shall lead is lost");
+        controller.give_up_on(&[StoreId(3)]);
+        assert!(controller.is_running(RegionId(1)));
+        controller.give_up_on(&[StoreId(2)]);
+        assert!(!controller.is_running(RegionId(1)), "the store that shall lead is lost");
         controller.add(transfer()).unwrap();
-        assert!(controller.cancel(1) && !controller.cancel(1));
+        assert!(controller.cancel(RegionId(1)) && !controller.cancel(RegionId(1)));
     }
 
     #[test]
@@ -308,8 +317,8 @@ mod tests {
         let mut prepared = region(6, &peers, 1);
         prepared.meta.region_epoch.as_mut().unwrap().version += 1;
         controller.on_heartbeat(&prepared, 1);
-        assert_eq!(controller.of_region(1).unwrap().status, Status::Running);
+        assert_eq!(controller.of_region(RegionId(1)).unwrap().status, Status::Running);
         controller.tick(&RegionTree::default(), 2);
-        assert_eq!(controller.of_region(1).unwrap().status, Status::Success);
+        assert_eq!(controller.of_region(RegionId(1)).unwrap().status, Status::Success);
     }
 }

@@ -4,6 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use rutile_proto::ids::StoreId;
+
 use super::placement::isolation;
 use super::proposal::{Goal, Kind, Proposal};
 use super::view::ClusterView;
@@ -42,7 +44,7 @@ pub fn hot_regions<'a>(view: &ClusterView<'a>, flow: Flow) -> Vec<&'a Arc<Region
         .iter()
         .filter(|region| flow.heartbeats(region) >= view.config.hot_region_heartbeats)
         .collect();
-    hot.sort_by_key(|region| (std::cmp::Reverse(flow.of(region)), region.meta.id));
+    hot.sort_by_key(|region| (std::cmp::Reverse(flow.of(region)), region.meta.id()));
     hot
 }
 
@@ -50,10 +52,10 @@ pub fn hot_regions<'a>(view: &ClusterView<'a>, flow: Flow) -> Vec<&'a Arc<Region
 #[must_use]
 pub fn schedule(view: &ClusterView<'_>, flow: Flow) -> Option<Proposal> {
     let hot = hot_regions(view, flow);
-    let mut load: BTreeMap<u64, u64> =
+    let mut load: BTreeMap<StoreId, u64> =
         view.stores.values().filter(|store| store.can_take_leader()).map(|store| (store.id, 0)).collect();
     for region in &hot {
-        if let Some(sum) = region.leader.and_then(|leader| load.get_mut(&leader.store_id)) {
+        if let Some(sum) = region.leader.and_then(|leader| load.get_mut(&leader.store_id())) {
             *sum += flow.of(region);
         }
     }
@@ -61,16 +63,16 @@ pub fn schedule(view: &ClusterView<'_>, flow: Flow) -> Option<Proposal> {
         load.iter().max_by_key(|(id, sum)| (**sum, **id)).map(|(id, sum)| (*id, *sum))?;
     let led_there = hot
         .iter()
-        .filter(|region| region.leader.is_some_and(|leader| leader.store_id == source))
+        .filter(|region| region.leader.is_some_and(|leader| leader.store_id() == source))
         .filter(|region| view.is_healthy(region));
     // A move helps when the target stays below what the source is rid of; a tenth of difference is not worth it.
-    let helps = |region: &RegionInfo, target: u64| {
+    let helps = |region: &RegionInfo, target: StoreId| {
         let after = load.get(&target).copied().unwrap_or(u64::MAX).saturating_add(flow.of(region));
         after < heaviest && (heaviest - after) * 10 > heaviest
     };
     for region in led_there {
-        let held: BTreeSet<u64> = region.meta.peers.iter().map(|peer| peer.store_id).collect();
-        let best = |stores: &mut dyn Iterator<Item = u64>| {
+        let held: BTreeSet<StoreId> = region.meta.peers.iter().map(|peer| peer.store_id()).collect();
+        let best = |stores: &mut dyn Iterator<Item = StoreId>| {
             stores.filter(|id| helps(region, *id)).min_by_key(|id| (load.get(id).copied(), *id))
         };
         let (voters, leader) = if let Some(target) = best(&mut held.iter().copied()) {
@@ -96,7 +98,7 @@ pub fn schedule(view: &ClusterView<'_>, flow: Flow) -> Option<Proposal> {
         };
         let reason = if flow == Flow::Read { "move-hot-read-region" } else { "move-hot-write-region" };
         let goal = Goal::Place { voters, leader: Some(leader) };
-        return Some(Proposal { region_id: region.meta.id, reason, kind: Kind::Hot, goal });
+        return Some(Proposal { region_id: region.meta.id(), reason, kind: Kind::Hot, goal });
     }
     None
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use rutile_proto::ids::StoreId;
 use rutile_proto::key::keyspace_bounds;
 
 use super::proposal::{Goal, Kind, Proposal};
@@ -31,19 +32,20 @@ pub fn check(view: &ClusterView<'_>, region: &RegionInfo, keyspace_ids: &[u32]) 
     let fits = region.approximate_size_bytes + target.approximate_size_bytes
         <= view.config.max_merge_region_size_bytes * 2;
     // Of two neighbours that could merge into each other, the one with the larger id goes.
-    let goes = region.meta.id > target.meta.id;
+    let goes = region.meta.id() > target.meta.id();
     if !fits || !goes {
         return None;
     }
-    let stores =
-        |region: &RegionInfo| -> BTreeSet<u64> { region.meta.peers.iter().map(|p| p.store_id).collect() };
+    let stores = |region: &RegionInfo| -> BTreeSet<StoreId> {
+        region.meta.peers.iter().map(|p| p.store_id()).collect()
+    };
     let (own, others) = (stores(region), stores(target));
     let goal = if own == others {
-        Goal::MergeInto { target: target.meta.id }
+        Goal::MergeInto { target: target.meta.id() }
     } else {
         Goal::Place { voters: others, leader: None }
     };
-    Some(Proposal { region_id: region.meta.id, reason: "merge-small-region", kind: Kind::Merge, goal })
+    Some(Proposal { region_id: region.meta.id(), reason: "merge-small-region", kind: Kind::Merge, goal })
 }
 
 fn is_small(view: &ClusterView<'_>, region: &RegionInfo) -> bool {

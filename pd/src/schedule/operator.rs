@@ -4,6 +4,7 @@
 
 use std::fmt;
 
+use rutile_proto::ids::{RegionId, StoreId};
 use rutile_proto::metapb::{Peer, PeerRole, Region, RegionEpoch};
 use rutile_proto::pdpb::{self, RegionHeartbeatResponse};
 
@@ -43,7 +44,7 @@ pub enum Step {
     /// A peer goes.
     Remove(Peer),
     /// A voter on this store takes the lead.
-    TransferLeader(u64),
+    TransferLeader(StoreId),
     /// Cut at these keys (PD form), or in the middle when there are none.
     Split(Vec<bytes::Bytes>),
     /// Become part of this neighbour.
@@ -51,24 +52,24 @@ pub enum Step {
     /// A neighbour becomes part of this region; nothing else may happen meanwhile.
     AwaitMerge {
         /// The neighbour.
-        source: u64,
+        source: RegionId,
     },
 }
 
 impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let stores = |peers: &[Peer]| peers.iter().map(|peer| peer.store_id).collect::<Vec<_>>();
+        let stores = |peers: &[Peer]| peers.iter().map(|peer| peer.store_id()).collect::<Vec<_>>();
         match self {
-            Step::AddLearner(peer) => write!(f, "add learner on {}", peer.store_id),
-            Step::Promote(peer) => write!(f, "promote on {}", peer.store_id),
+            Step::AddLearner(peer) => write!(f, "add learner on {}", peer.store_id()),
+            Step::Promote(peer) => write!(f, "promote on {}", peer.store_id()),
             Step::EnterJoint { promote, demote } => {
                 write!(f, "enter joint: promote {:?}, demote {:?}", stores(promote), stores(demote))
             }
             Step::LeaveJoint => write!(f, "leave joint"),
-            Step::Remove(peer) => write!(f, "remove from {}", peer.store_id),
+            Step::Remove(peer) => write!(f, "remove from {}", peer.store_id()),
             Step::TransferLeader(store) => write!(f, "transfer leader to {store}"),
             Step::Split(keys) => write!(f, "split at {} keys", keys.len()),
-            Step::Merge(target) => write!(f, "merge into {}", target.id),
+            Step::Merge(target) => write!(f, "merge into {}", target.id()),
             Step::AwaitMerge { source } => write!(f, "await the merge of {source}"),
         }
     }
@@ -78,10 +79,10 @@ impl Step {
     /// Whether a region shows that it is done; `version` is the region's when the operator began.
     #[must_use]
     pub fn is_done(&self, region: &RegionInfo, version: u64) -> bool {
-        let role = |peer: &Peer| region.meta.peers.iter().find(|p| p.id == peer.id).map(Peer::role);
+        let role = |peer: &Peer| region.meta.peers.iter().find(|p| p.id() == peer.id()).map(Peer::role);
         match self {
             Step::AddLearner(peer) => {
-                role(peer).is_some() && region.pending_peers.iter().all(|pending| pending.id != peer.id)
+                role(peer).is_some() && region.pending_peers.iter().all(|pending| pending.id() != peer.id())
             }
             Step::Promote(peer) => role(peer) == Some(PeerRole::Voter),
             Step::EnterJoint { promote, demote } => {
@@ -91,7 +92,7 @@ impl Step {
             }
             Step::LeaveJoint => !region.is_in_joint_state(),
             Step::Remove(peer) => role(peer).is_none(),
-            Step::TransferLeader(store) => region.leader.is_some_and(|leader| leader.store_id == *store),
+            Step::TransferLeader(store) => region.leader.is_some_and(|leader| leader.store_id() == *store),
             Step::Split(_) => region.epoch().version > version,
             Step::Merge(_) => false, // the region is gone then
             Step::AwaitMerge { .. } => region.epoch().version > version,
@@ -134,7 +135,7 @@ impl Step {
         };
         match self {
             // It is there and catches up: nothing to do but to tell how far it is.
-            Step::AddLearner(peer) if region.meta.peers.iter().any(|p| p.id == peer.id) => {}
+            Step::AddLearner(peer) if region.meta.peers.iter().any(|p| p.id() == peer.id()) => {}
             Step::AddLearner(peer) => answer.change_peer = Some(change(peer, ADD_LEARNER)),
             Step::Promote(peer) => answer.change_peer = Some(change(peer, ADD_NODE)),
             Step::Remove(peer) => {
@@ -148,7 +149,7 @@ impl Step {
             }
             Step::LeaveJoint => answer.change_peer_v2 = Some(pdpb::ChangePeerV2::default()),
             Step::TransferLeader(store) => {
-                let peer = region.meta.peers.iter().find(|peer| peer.store_id == *store).copied();
+                let peer = region.meta.peers.iter().find(|peer| peer.store_id() == *store).copied();
                 answer.transfer_leader = Some(pdpb::TransferLeader { peer: Some(peer?), peers: vec![] });
             }
             Step::Split(keys) => {
@@ -198,7 +199,7 @@ impl Status {
 #[derive(Clone, Debug)]
 pub struct Operator {
     /// The region.
-    pub region_id: u64,
+    pub region_id: RegionId,
     /// Why.
     pub reason: String,
     /// What it counts as.
@@ -230,7 +231,7 @@ impl Operator {
         now_ms: u64,
     ) -> Self {
         Operator {
-            region_id: region.meta.id,
+            region_id: region.meta.id(),
             reason: reason.into(),
             kind,
             epoch: region.epoch(),
@@ -278,30 +279,30 @@ impl Operator {
     }
 
     /// Peers that it still adds.
-    pub fn adds(&self) -> impl Iterator<Item = u64> + '_ {
+    pub fn adds(&self) -> impl Iterator<Item = StoreId> + '_ {
         self.steps[self.done.min(self.steps.len())..].iter().filter_map(|step| match step {
-            Step::AddLearner(peer) => Some(peer.store_id),
+            Step::AddLearner(peer) => Some(peer.store_id()),
             _ => None,
         })
     }
 
     /// Peers that it still removes.
-    pub fn removes(&self) -> impl Iterator<Item = u64> + '_ {
+    pub fn removes(&self) -> impl Iterator<Item = StoreId> + '_ {
         self.steps[self.done.min(self.steps.len())..].iter().filter_map(|step| match step {
-            Step::Remove(peer) => Some(peer.store_id),
+            Step::Remove(peer) => Some(peer.store_id()),
             _ => None,
         })
     }
 
     /// Whether something that it still needs is on this store.
     #[must_use]
-    pub fn needs(&self, store: u64) -> bool {
+    pub fn needs(&self, store: StoreId) -> bool {
         self.leader_goes_to() == Some(store) || self.adds().any(|added| added == store)
     }
 
     /// Where it still moves the leader.
     #[must_use]
-    pub fn leader_goes_to(&self) -> Option<u64> {
+    pub fn leader_goes_to(&self) -> Option<StoreId> {
         let rest = &self.steps[self.done.min(self.steps.len())..];
         rest.iter().rev().find_map(|step| match step {
             Step::TransferLeader(store) => Some(*store),

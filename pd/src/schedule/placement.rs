@@ -3,6 +3,8 @@
 
 use std::collections::BTreeMap;
 
+use rutile_proto::ids::StoreId;
+
 use super::view::{ClusterView, StoreView};
 use crate::cluster::region_tree::RegionInfo;
 
@@ -32,10 +34,11 @@ pub fn isolation<'a>(
 pub fn best_store<'a>(
     view: &'a ClusterView<'_>,
     region: &RegionInfo,
-    staying: &[u64],
+    staying: &[StoreId],
 ) -> Option<(&'a StoreView, u64)> {
     let labels = &view.config.location_labels;
-    let held = |id: u64| region.meta.peers.iter().any(|peer| peer.store_id == id) || staying.contains(&id);
+    let held =
+        |id: StoreId| region.meta.peers.iter().any(|peer| peer.store_id() == id) || staying.contains(&id);
     view.stores
         .values()
         .filter(|store| store.can_take_peer(view.config) && !held(store.id))

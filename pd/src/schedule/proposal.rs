@@ -1,5 +1,7 @@
 //! What a scheduler proposes: where a region's replicas and its leader shall be.
 
+use rutile_proto::ids::{RegionId, StoreId};
+
 use std::collections::BTreeSet;
 use std::fmt;
 
@@ -55,16 +57,16 @@ pub enum Goal {
     /// Voters on these stores, led from one of them when it matters which.
     Place {
         /// The stores.
-        voters: BTreeSet<u64>,
+        voters: BTreeSet<StoreId>,
         /// Where the leader shall be.
-        leader: Option<u64>,
+        leader: Option<StoreId>,
     },
     /// Leave a change of members that was begun and not finished.
     LeaveJoint,
     /// Become part of a neighbour that has its peers on the same stores.
     MergeInto {
         /// The neighbour.
-        target: u64,
+        target: RegionId,
     },
 }
 
@@ -72,7 +74,7 @@ pub enum Goal {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Proposal {
     /// The region.
-    pub region_id: u64,
+    pub region_id: RegionId,
     /// Why, in words that do not change: they label metrics.
     pub reason: &'static str,
     /// What it counts as.

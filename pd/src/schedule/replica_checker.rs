@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use rutile_proto::ids::StoreId;
 use rutile_proto::metapb::{Peer, PeerRole};
 
 use super::placement::{best_store, isolation};
@@ -15,7 +16,7 @@ use crate::cluster::region_tree::RegionInfo;
 /// What a region needs, the most urgent first.
 #[must_use]
 pub fn check(view: &ClusterView<'_>, region: &RegionInfo) -> Option<Proposal> {
-    if view.busy.contains(&region.meta.id) || region.leader.is_none() {
+    if view.busy.contains(&region.meta.id()) || region.leader.is_none() {
         return None;
     }
     if region.is_in_joint_state() {
@@ -27,23 +28,23 @@ pub fn check(view: &ClusterView<'_>, region: &RegionInfo) -> Option<Proposal> {
 }
 
 fn propose(region: &RegionInfo, reason: &'static str, goal: Goal) -> Proposal {
-    Proposal { region_id: region.meta.id, reason, kind: Kind::Replica, goal }
+    Proposal { region_id: region.meta.id(), reason, kind: Kind::Replica, goal }
 }
 
-fn place(region: &RegionInfo, reason: &'static str, voters: BTreeSet<u64>) -> Option<Proposal> {
+fn place(region: &RegionInfo, reason: &'static str, voters: BTreeSet<StoreId>) -> Option<Proposal> {
     Some(propose(region, reason, Goal::Place { voters, leader: None }))
 }
 
-fn voters(region: &RegionInfo) -> BTreeSet<u64> {
+fn voters(region: &RegionInfo) -> BTreeSet<StoreId> {
     let voters = region.meta.peers.iter().filter(|peer| peer.role() == PeerRole::Voter);
-    voters.map(|peer| peer.store_id).collect()
+    voters.map(|peer| peer.store_id()).collect()
 }
 
 fn is_dead(view: &ClusterView<'_>, region: &RegionInfo, peer: &Peer) -> bool {
-    let down_s = region.down_peers.iter().find(|down| down.peer.is_some_and(|p| p.id == peer.id));
+    let down_s = region.down_peers.iter().find(|down| down.peer.is_some_and(|p| p.id() == peer.id()));
     let silent_for_long = down_s.is_some_and(|down| down.down_seconds >= view.config.max_store_down_time_s);
-    let leads = region.leader.is_some_and(|leader| leader.id == peer.id);
-    let store = view.stores.get(&peer.store_id);
+    let leads = region.leader.is_some_and(|leader| leader.id() == peer.id());
+    let store = view.stores.get(&peer.store_id());
     // A store that is being decommissioned may die as well.
     let dead_store = store.is_none_or(|store| {
         store.health == Health::Down || (store.health == Health::Offline && store.silent && down_s.is_some())
@@ -58,9 +59,9 @@ fn replace(
     reason: &'static str,
 ) -> Option<Proposal> {
     let mut voters = voters(region);
-    voters.remove(&peer.store_id);
+    voters.remove(&peer.store_id());
     if voters.len() < view.replicas_wanted() {
-        let staying: Vec<u64> = voters.iter().copied().collect();
+        let staying: Vec<StoreId> = voters.iter().copied().collect();
         voters.insert(best_store(view, region, &staying)?.0.id);
     }
     place(region, reason, voters)
@@ -73,7 +74,7 @@ fn replace_dead(view: &ClusterView<'_>, region: &RegionInfo) -> Option<Proposal>
 
 fn replace_leaving(view: &ClusterView<'_>, region: &RegionInfo) -> Option<Proposal> {
     let leaves =
-        |peer: &&Peer| view.stores.get(&peer.store_id).is_some_and(|store| store.health == Health::Offline);
+        |peer: &&Peer| view.stores.get(&peer.store_id()).is_some_and(|store| store.health == Health::Offline);
     let peer = region.meta.peers.iter().find(leaves)?;
     replace(view, region, peer, "replace-leaving-replica")
 }
@@ -83,7 +84,7 @@ fn add_missing(view: &ClusterView<'_>, region: &RegionInfo) -> Option<Proposal> 
         return None;
     }
     let mut voters = voters(region);
-    let staying: Vec<u64> = region.meta.peers.iter().map(|peer| peer.store_id).collect();
+    let staying: Vec<StoreId> = region.meta.peers.iter().map(|peer| peer.store_id()).collect();
     voters.insert(best_store(view, region, &staying)?.0.id);
     place(region, "add-missing-replica", voters)
 }
@@ -92,9 +93,9 @@ fn add_missing(view: &ClusterView<'_>, region: &RegionInfo) -> Option<Proposal> 
 fn settle_learner(view: &ClusterView<'_>, region: &RegionInfo) -> Option<Proposal> {
     let learner = region.meta.peers.iter().find(|peer| peer.role() == PeerRole::Learner)?;
     let mut voters = voters(region);
-    let usable = view.stores.get(&learner.store_id).is_some_and(|store| store.health == Health::Up);
+    let usable = view.stores.get(&learner.store_id()).is_some_and(|store| store.health == Health::Up);
     if voters.len() < view.replicas_wanted() && usable {
-        voters.insert(learner.store_id);
+        voters.insert(learner.store_id());
         return place(region, "promote-learner", voters);
     }
     place(region, "remove-learner", voters)
@@ -106,7 +107,7 @@ fn remove_extra(view: &ClusterView<'_>, region: &RegionInfo) -> Option<Proposal>
         return None;
     }
     let labels = &view.config.location_labels;
-    let leader = region.leader.map(|leader| leader.store_id);
+    let leader = region.leader.map(|leader| leader.store_id());
     let worst = view
         .stores_of(region)
         .filter(|store| voters.contains(&store.id))
@@ -130,7 +131,7 @@ fn improve_location(view: &ClusterView<'_>, region: &RegionInfo) -> Option<Propo
     let far = isolation(labels, nearest, view.stores_of(region));
     let mut voters = voters(region);
     voters.remove(&nearest.id);
-    let staying: Vec<u64> = voters.iter().copied().collect();
+    let staying: Vec<StoreId> = voters.iter().copied().collect();
     let (better, farther) = best_store(view, region, &staying)?;
     if farther <= far {
         return None;

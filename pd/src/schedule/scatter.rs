@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use rutile_proto::ids::StoreId;
+
 use super::placement::isolation;
 use super::proposal::{Goal, Kind, Proposal};
 use super::view::ClusterView;
@@ -10,8 +12,8 @@ use crate::cluster::region_tree::RegionInfo;
 /// What a group has been given so far, by store.
 #[derive(Clone, Debug, Default)]
 pub struct Group {
-    peers: BTreeMap<u64, u64>,
-    leaders: BTreeMap<u64, u64>,
+    peers: BTreeMap<StoreId, u64>,
+    leaders: BTreeMap<StoreId, u64>,
 }
 
 /// Where a region of the group shall be; remembers it in the group. `None`: it cannot be moved now.
@@ -21,9 +23,9 @@ pub fn scatter(view: &ClusterView<'_>, region: &RegionInfo, group: &mut Group) -
         return None;
     }
     let labels = &view.config.location_labels;
-    let held: BTreeSet<u64> = region.meta.peers.iter().map(|peer| peer.store_id).collect();
-    let mut voters: BTreeSet<u64> = BTreeSet::new();
-    let given = |map: &BTreeMap<u64, u64>, id: u64| map.get(&id).copied().unwrap_or(0);
+    let held: BTreeSet<StoreId> = region.meta.peers.iter().map(|peer| peer.store_id()).collect();
+    let mut voters: BTreeSet<StoreId> = BTreeSet::new();
+    let given = |map: &BTreeMap<StoreId, u64>, id: StoreId| map.get(&id).copied().unwrap_or(0);
     while voters.len() < held.len() {
         let next = view
             .stores
@@ -37,12 +39,12 @@ pub fn scatter(view: &ClusterView<'_>, region: &RegionInfo, group: &mut Group) -
             })?;
         voters.insert(next.id);
     }
-    let leads = region.leader.map(|leader| leader.store_id);
+    let leads = region.leader.map(|leader| leader.store_id());
     let leader = *voters.iter().min_by_key(|id| (given(&group.leaders, **id), Some(**id) != leads, **id))?;
     for id in &voters {
         *group.peers.entry(*id).or_default() += 1;
     }
     *group.leaders.entry(leader).or_default() += 1;
     let goal = Goal::Place { voters, leader: Some(leader) };
-    Some(Proposal { region_id: region.meta.id, reason: "scatter", kind: Kind::Admin, goal })
+    Some(Proposal { region_id: region.meta.id(), reason: "scatter", kind: Kind::Admin, goal })
 }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
+use rutile_proto::ids::{RegionId, StoreId};
 use rutile_proto::metapb::{PeerRole, StoreState};
 
 use super::config::ScheduleConfig;
@@ -59,7 +60,7 @@ impl Health {
 #[derive(Clone, Debug)]
 pub struct StoreView {
     /// Its id.
-    pub id: u64,
+    pub id: StoreId,
     /// What can be asked of it.
     pub health: Health,
     /// Silent for a moment, whatever else: it can neither give nor take now.
@@ -96,9 +97,9 @@ impl StoreView {
 #[derive(Clone, Debug, Default)]
 pub struct Influence {
     /// Regions with an operator.
-    pub busy: HashSet<u64>,
+    pub busy: HashSet<RegionId>,
     /// By store: peers to come or go, leaders to come or go, peers being added, peers being removed.
-    pub stores: HashMap<u64, StoreInfluence>,
+    pub stores: HashMap<StoreId, StoreInfluence>,
 }
 
 /// What operators under way bring to one store.
@@ -119,13 +120,13 @@ pub struct ClusterView<'a> {
     /// All regions.
     pub regions: &'a RegionTree,
     /// All stores but tombstones, by id.
-    pub stores: BTreeMap<u64, StoreView>,
+    pub stores: BTreeMap<StoreId, StoreView>,
     /// Settings.
     pub config: &'a ScheduleConfig,
     /// Unix milliseconds.
     pub now_ms: u64,
     /// Regions with an operator: they are left alone.
-    pub busy: &'a HashSet<u64>,
+    pub busy: &'a HashSet<RegionId>,
 }
 
 impl<'a> ClusterView<'a> {
@@ -142,17 +143,17 @@ impl<'a> ClusterView<'a> {
         for store in stores.iter() {
             let health = Health::of(store, config, now_ms);
             if health != Health::Tombstone {
-                let pending = influence.stores.get(&store.meta.id).copied().unwrap_or_default();
-                views.insert(store.meta.id, store_view(store, health, config, now_ms, pending));
+                let pending = influence.stores.get(&store.meta.id()).copied().unwrap_or_default();
+                views.insert(store.meta.id(), store_view(store, health, config, now_ms, pending));
             }
         }
         for region in regions.iter() {
             for peer in &region.meta.peers {
-                if let Some(store) = views.get_mut(&peer.store_id) {
+                if let Some(store) = views.get_mut(&peer.store_id()) {
                     store.peers += 1;
                 }
             }
-            if let Some(store) = region.leader.and_then(|leader| views.get_mut(&leader.store_id)) {
+            if let Some(store) = region.leader.and_then(|leader| views.get_mut(&leader.store_id())) {
                 store.leaders += 1;
             }
         }
@@ -162,7 +163,7 @@ impl<'a> ClusterView<'a> {
     /// Counts a proposal as taken up, so that the next one sees its effect.
     pub fn take(&mut self, region: &RegionInfo, proposal: &Proposal) {
         let Goal::Place { voters, .. } = &proposal.goal else { return };
-        let held = |id: u64| region.meta.peers.iter().any(|peer| peer.store_id == id);
+        let held = |id: StoreId| region.meta.peers.iter().any(|peer| peer.store_id() == id);
         for store in self.stores.values_mut() {
             match (held(store.id), voters.contains(&store.id)) {
                 (false, true) => {
@@ -188,7 +189,7 @@ impl<'a> ClusterView<'a> {
     /// A region that may get an operator: it has none, a leader, and no change of members is on its way.
     #[must_use]
     pub fn is_idle(&self, region: &RegionInfo) -> bool {
-        !self.busy.contains(&region.meta.id)
+        !self.busy.contains(&region.meta.id())
             && region.leader.is_some()
             && region.since_ms != 0
             && !region.is_in_joint_state()
@@ -203,13 +204,13 @@ impl<'a> ClusterView<'a> {
             && region.meta.peers.len() == self.replicas_wanted()
             && region.meta.peers.iter().all(|peer| {
                 peer.role() == PeerRole::Voter
-                    && self.stores.get(&peer.store_id).is_some_and(|store| store.health == Health::Up)
+                    && self.stores.get(&peer.store_id()).is_some_and(|store| store.health == Health::Up)
             })
     }
 
     /// The stores of a region's peers.
     pub fn stores_of<'b>(&'b self, region: &'b RegionInfo) -> impl Iterator<Item = &'b StoreView> + 'b {
-        region.meta.peers.iter().filter_map(|peer| self.stores.get(&peer.store_id))
+        region.meta.peers.iter().filter_map(|peer| self.stores.get(&peer.store_id()))
     }
 
     /// All regions, beginning at a place that `seed` chooses, so that the same ones are not always first.
@@ -241,7 +242,7 @@ fn store_view(
             < (stats.capacity / 100 * u64::from(config.low_space_percent)).min(LOW_SPACE_BYTES_MAX);
     let snapshots = stats.sending_snap_count.max(stats.receiving_snap_count).max(stats.applying_snap_count);
     StoreView {
-        id: store.meta.id,
+        id: store.meta.id(),
         health,
         silent: now_ms.saturating_sub(store.heard_ms) / 1000 >= config.store_disconnected_s,
         labels: store.meta.labels.iter().map(|l| (l.key.clone(), l.value.clone())).collect(),

@@ -8,6 +8,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
+use rutile_proto::ids::{RegionId, StoreId};
 use rutile_proto::metapb::Peer;
 use rutile_proto::pdpb::Member;
 use serde_json::{Value, json};
@@ -65,7 +66,7 @@ async fn regions(State(service): Service) -> Result<Json<Value>, NotLeading> {
     Ok(Json(json!({ "count": regions.len(), "regions": regions })))
 }
 
-async fn region_by_id(State(service): Service, Path(id): Path<u64>) -> Result<Response, NotLeading> {
+async fn region_by_id(State(service): Service, Path(id): Path<RegionId>) -> Result<Response, NotLeading> {
     let leading = service.leading()?;
     let view = leading.cluster.view();
     Ok(found(view.regions.by_id(id).map(|info| region(info)), "region not found"))
@@ -95,7 +96,7 @@ async fn stores(State(service): Service) -> Result<Json<Value>, NotLeading> {
     Ok(Json(json!({ "count": stores.len(), "stores": stores })))
 }
 
-async fn store(State(service): Service, Path(id): Path<u64>) -> Result<Response, NotLeading> {
+async fn store(State(service): Service, Path(id): Path<StoreId>) -> Result<Response, NotLeading> {
     let now_ms = service.clock.now_ms();
     let leading = service.leading()?;
     let view = leading.cluster.view();
@@ -154,7 +155,7 @@ fn lacking_replicas(view: &crate::cluster::View, config: &ScheduleConfig, now_ms
         view.stores.iter().filter(|store| !store.is_tombstone()).count().min(config.max_replicas as usize);
     let answers = |peer: &&Peer| {
         view.stores
-            .get(peer.store_id)
+            .get(peer.store_id())
             .is_some_and(|store| matches!(Health::of(store, config, now_ms), Health::Up | Health::Offline))
     };
     view.regions.iter().filter(|region| region.meta.peers.iter().filter(answers).count() < wanted).count()
@@ -244,7 +245,7 @@ fn found(value: Option<Value>, missing: &str) -> Response {
 fn region(info: &RegionInfo) -> Value {
     let epoch = info.epoch();
     json!({
-        "id": info.meta.id,
+        "id": info.meta.id(),
         "start_key": to_hex(&info.meta.start_key),
         "end_key": to_hex(&info.meta.end_key),
         "epoch": { "conf_ver": epoch.conf_ver, "version": epoch.version },
@@ -262,13 +263,13 @@ fn region(info: &RegionInfo) -> Value {
 }
 
 fn peer(peer: &Peer) -> Value {
-    json!({ "id": peer.id, "store_id": peer.store_id, "role_name": peer.role().as_str_name() })
+    json!({ "id": peer.id(), "store_id": peer.store_id(), "role_name": peer.role().as_str_name() })
 }
 
 fn store_json(view: &crate::cluster::View, info: &StoreInfo, now_ms: u64, config: &ScheduleConfig) -> Value {
-    let (id, stats) = (info.meta.id, info.stats.unwrap_or_default());
-    let led = view.regions.iter().filter(|r| r.leader.is_some_and(|leader| leader.store_id == id));
-    let held = view.regions.iter().filter(|r| r.meta.peers.iter().any(|peer| peer.store_id == id));
+    let (id, stats) = (info.meta.id(), info.stats.unwrap_or_default());
+    let led = view.regions.iter().filter(|r| r.leader.is_some_and(|leader| leader.store_id() == id));
+    let held = view.regions.iter().filter(|r| r.meta.peers.iter().any(|peer| peer.store_id() == id));
     let mib = |regions: Vec<&Arc<RegionInfo>>| {
         let bytes: u64 = regions.iter().map(|region| region.approximate_size_bytes).sum();
         (regions.len(), bytes >> 20)

@@ -8,6 +8,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
+use rutile_proto::ids::{RegionId, StoreId};
 use rutile_proto::metapb::StoreState;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -94,7 +95,7 @@ async fn operator_records(State(service): Service) -> Answer {
     Ok(Json(controller.ended().map(|operator| Value::from(record(operator))).collect()))
 }
 
-async fn operator(State(service): Service, Path(region): Path<u64>) -> Answer {
+async fn operator(State(service): Service, Path(region): Path<RegionId>) -> Answer {
     let leading = service.leading()?;
     let controller = leading.scheduling.controller.lock();
     let missing = || Refused::Missing(format!("region {region} has no operator"));
@@ -102,7 +103,7 @@ async fn operator(State(service): Service, Path(region): Path<u64>) -> Answer {
     Ok(Json(json!({ "operator": operator.to_string(), "status": operator.status.name() })))
 }
 
-async fn cancel_operator(State(service): Service, Path(region): Path<u64>) -> Answer {
+async fn cancel_operator(State(service): Service, Path(region): Path<RegionId>) -> Answer {
     let leading = service.leading()?;
     match leading.scheduling.controller.lock().cancel(region) {
         true => Ok(Json(json!("The pending operator is canceled."))),
@@ -115,13 +116,13 @@ async fn cancel_operator(State(service): Service, Path(region): Path<u64>) -> An
 #[serde(default, deny_unknown_fields)]
 struct NewOperator {
     name: String,
-    region_id: Option<u64>,
-    store_id: Option<u64>,
-    from_store_id: Option<u64>,
-    to_store_id: Option<u64>,
-    to_store_ids: Vec<u64>,
-    source_region_id: Option<u64>,
-    target_region_id: Option<u64>,
+    region_id: Option<RegionId>,
+    store_id: Option<StoreId>,
+    from_store_id: Option<StoreId>,
+    to_store_id: Option<StoreId>,
+    to_store_ids: Vec<StoreId>,
+    source_region_id: Option<RegionId>,
+    target_region_id: Option<RegionId>,
     keys: Vec<String>,
     group: String,
 }
@@ -165,10 +166,11 @@ fn goal_of(
     region: &RegionInfo,
     now_ms: u64,
 ) -> Result<Goal, Refused> {
-    let needs =
-        |field: Option<u64>, name: &str| field.ok_or_else(|| Refused::Bad(format!("{name} is missing")));
-    let voters = || -> BTreeSet<u64> { region.meta.peers.iter().map(|peer| peer.store_id).collect() };
-    let place = |voters: BTreeSet<u64>, leader: Option<u64>| Goal::Place { voters, leader };
+    fn needs<T>(field: Option<T>, name: &str) -> Result<T, Refused> {
+        field.ok_or_else(|| Refused::Bad(format!("{name} is missing")))
+    }
+    let voters = || -> BTreeSet<StoreId> { region.meta.peers.iter().map(|peer| peer.store_id()).collect() };
+    let place = |voters: BTreeSet<StoreId>, leader: Option<StoreId>| Goal::Place { voters, leader };
     let goal = match wanted.name.as_str() {
         "transfer-leader" => place(voters(), Some(needs(wanted.to_store_id, "to_store_id")?)),
         "add-peer" => {
@@ -178,7 +180,10 @@ fn goal_of(
         "remove-peer" => {
             let store = needs(wanted.store_id, "store_id")?;
             if !voters().contains(&store) {
-                return Err(Refused::Bad(format!("region {} has no peer on store {store}", region.meta.id)));
+                return Err(Refused::Bad(format!(
+                    "region {} has no peer on store {store}",
+                    region.meta.id()
+                )));
             }
             place(voters().into_iter().filter(|id| *id != store).collect(), None)
         }
@@ -186,7 +191,7 @@ fn goal_of(
             let (from, to) =
                 (needs(wanted.from_store_id, "from_store_id")?, needs(wanted.to_store_id, "to_store_id")?);
             if !voters().contains(&from) {
-                return Err(Refused::Bad(format!("region {} has no peer on store {from}", region.meta.id)));
+                return Err(Refused::Bad(format!("region {} has no peer on store {from}", region.meta.id())));
             }
             place(voters().into_iter().filter(|id| *id != from).chain([to]).collect(), None)
         }
@@ -201,7 +206,7 @@ fn goal_of(
     };
     if let Goal::Place { voters, .. } = &goal {
         leading.with_view(now_ms, |cluster, _| {
-            let held = |id: u64| region.meta.peers.iter().any(|peer| peer.store_id == id);
+            let held = |id: StoreId| region.meta.peers.iter().any(|peer| peer.store_id() == id);
             for id in voters {
                 match cluster.stores.get(id).map(|store| store.health) {
                     None => return Err(Refused::Bad(format!("there is no store {id}"))),
@@ -302,7 +307,7 @@ struct WantedState {
     state: String,
 }
 
-async fn set_state(service: Service, Path(id): Path<u64>, Query(wanted): Query<WantedState>) -> Answer {
+async fn set_state(service: Service, Path(id): Path<StoreId>, Query(wanted): Query<WantedState>) -> Answer {
     let state = match wanted.state.as_str() {
         "Up" => StoreState::Up,
         "Offline" => return decommission(service, Path(id)).await,
@@ -316,7 +321,7 @@ async fn set_state(service: Service, Path(id): Path<u64>, Query(wanted): Query<W
 }
 
 /// Begins to move everything off a store. Refused when the others are too few to hold the replicas.
-pub async fn decommission(State(service): Service, Path(id): Path<u64>) -> Answer {
+pub async fn decommission(State(service): Service, Path(id): Path<StoreId>) -> Answer {
     let leading = service.leading()?;
     let now_ms = service.clock.now_ms();
     let (staying, wanted) = leading.with_view(now_ms, |cluster, _| {
@@ -328,7 +333,7 @@ pub async fn decommission(State(service): Service, Path(id): Path<u64>) -> Answe
         .view()
         .regions
         .iter()
-        .any(|region| region.meta.peers.iter().any(|peer| peer.store_id == id));
+        .any(|region| region.meta.peers.iter().any(|peer| peer.store_id() == id));
     if staying < wanted && has_peers {
         return Err(Refused::Bad(format!(
             "store {id} cannot leave: {staying} other stores are up, and max-replicas is {wanted}"
@@ -341,12 +346,12 @@ pub async fn decommission(State(service): Service, Path(id): Path<u64>) -> Answe
 }
 
 /// What a store that leaves still holds.
-async fn progress(State(service): Service, Path(id): Path<u64>) -> Answer {
+async fn progress(State(service): Service, Path(id): Path<StoreId>) -> Answer {
     let leading = service.leading()?;
     let view = leading.cluster.view();
     let store = view.stores.get(id).ok_or_else(|| Refused::Missing(format!("there is no store {id}")))?;
-    let held = view.regions.iter().filter(|r| r.meta.peers.iter().any(|peer| peer.store_id == id));
-    let led = view.regions.iter().filter(|r| r.leader.is_some_and(|leader| leader.store_id == id));
+    let held = view.regions.iter().filter(|r| r.meta.peers.iter().any(|peer| peer.store_id() == id));
+    let led = view.regions.iter().filter(|r| r.leader.is_some_and(|leader| leader.store_id() == id));
     let config = leading.scheduling.config();
     Ok(Json(json!({
         "store_id": id,

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use rutile_proto::ids::RegionId;
 use rutile_proto::pdpb::{
     ErrorType, ScatterRegionRequest, ScatterRegionResponse, SplitAndScatterRegionsRequest,
     SplitAndScatterRegionsResponse, SplitRegionsRequest, SplitRegionsResponse,
@@ -33,6 +34,11 @@ fn percentage(done: usize, of: usize) -> u64 {
     (done * 100).checked_div(of).map_or(100, |percent| percent as u64)
 }
 
+/// Converts region ids for a repeated protobuf field.
+fn to_wire(ids: Vec<RegionId>) -> Vec<u64> {
+    ids.into_iter().map(RegionId::get).collect()
+}
+
 impl PdService {
     /// Spreads regions over the stores.
     pub async fn scatter_region(
@@ -41,13 +47,13 @@ impl PdService {
     ) -> Result<ScatterRegionResponse, Status> {
         let leading = self.check(request.header.as_ref())?;
         let ids = match request.regions_id.is_empty() {
-            false => request.regions_id,
-            true if request.region_id != 0 => vec![request.region_id],
-            true => request.region.iter().map(|region| region.id).collect(),
+            false => request.regions_id.iter().copied().map(RegionId).collect(),
+            true if request.region_id() != RegionId::UNSET => vec![request.region_id()],
+            true => request.region.iter().map(|region| region.id()).collect(),
         };
         // A region that a split has just made may be known to the client alone.
         if let Some(region) = request.region
-            && leading.cluster.view().regions.by_id(region.id).is_none()
+            && leading.cluster.view().regions.by_id(region.id()).is_none()
         {
             leading.cluster.report_split(vec![region], self.clock.now_ms());
         }
@@ -58,17 +64,17 @@ impl PdService {
             _ => self.ok(),
         };
         let finished_percentage = percentage(asked - failed.len(), asked);
-        Ok(ScatterRegionResponse { header, finished_percentage, failed_regions_id: failed })
+        Ok(ScatterRegionResponse { header, finished_percentage, failed_regions_id: to_wire(failed) })
     }
 
     /// Those that cannot be moved yet are tried again. Answers those that could not be moved, and why.
     async fn scatter_all(
         &self,
         leading: &Leading,
-        mut ids: Vec<u64>,
+        mut ids: Vec<RegionId>,
         group: &str,
         tries: u64,
-    ) -> (Vec<u64>, Option<String>) {
+    ) -> (Vec<RegionId>, Option<String>) {
         let deadline = tokio::time::Instant::now() + TRY * tries as u32;
         loop {
             let (mut failed, mut why) = (Vec::new(), None);
@@ -90,9 +96,11 @@ impl PdService {
     pub async fn split_regions(&self, request: SplitRegionsRequest) -> Result<SplitRegionsResponse, Status> {
         let leading = self.check(request.header.as_ref())?;
         match self.split_at(&leading, request.split_keys, request.retry_limit).await {
-            Ok((regions_id, finished_percentage)) => {
-                Ok(SplitRegionsResponse { header: self.ok(), finished_percentage, regions_id })
-            }
+            Ok((regions_id, finished_percentage)) => Ok(SplitRegionsResponse {
+                header: self.ok(),
+                finished_percentage,
+                regions_id: to_wire(regions_id),
+            }),
             Err(text) => {
                 let header = self.error(ErrorType::InvalidValue, text);
                 Ok(SplitRegionsResponse { header, ..Default::default() })
@@ -120,7 +128,7 @@ impl PdService {
             header: self.ok(),
             split_finished_percentage,
             scatter_finished_percentage: percentage(regions_id.len() - failed.len(), regions_id.len()),
-            regions_id,
+            regions_id: to_wire(regions_id),
         })
     }
 
@@ -130,7 +138,7 @@ impl PdService {
         leading: &Leading,
         mut keys: Vec<Bytes>,
         retry_limit: u64,
-    ) -> Result<(Vec<u64>, u64), String> {
+    ) -> Result<(Vec<RegionId>, u64), String> {
         keys.sort_unstable();
         keys.dedup();
         keys.retain(|key| !key.is_empty());
@@ -139,13 +147,13 @@ impl PdService {
         }
         let deadline = tokio::time::Instant::now() + patience(retry_limit);
         loop {
-            let (mut begun, mut inside) = (Vec::new(), BTreeMap::<u64, Vec<Bytes>>::new());
+            let (mut begun, mut inside) = (Vec::new(), BTreeMap::<RegionId, Vec<Bytes>>::new());
             {
                 let view = leading.cluster.view();
                 for key in &keys {
                     match view.regions.by_key(key) {
-                        Some(region) if region.meta.start_key == *key => begun.push(region.meta.id),
-                        Some(region) => inside.entry(region.meta.id).or_default().push(key.clone()),
+                        Some(region) if region.meta.start_key == *key => begun.push(region.meta.id()),
+                        Some(region) => inside.entry(region.meta.id()).or_default().push(key.clone()),
                         None => {}
                     }
                 }
@@ -164,7 +172,7 @@ impl PdService {
                 let operator =
                     Operator::new(&region, "split-regions", Kind::Split, steps, self.clock.now_ms());
                 if let Err(error) = leading.add_operator(operator) {
-                    tracing::debug!(region = id, %error, "a region is not split now");
+                    tracing::debug!(region = %id, %error, "a region is not split now");
                 }
             }
             leading.scheduling.wake();

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use prost::Message as _;
+use rutile_proto::ids::StoreId;
 use rutile_proto::metapb::{NodeState, Store, StoreState};
 
 use crate::cluster::STORE_PREFIX;
@@ -15,7 +16,7 @@ use crate::{Config, Result, id_alloc, tso};
 const ID_LEAP: u64 = 100_000_000;
 
 /// Makes the member in `dir` the only one: the others are refused until they are replaced. So are all stores but `stores`, if any are named.
-pub fn recover(dir: &Path, stores: &[u64]) -> Result<()> {
+pub fn recover(dir: &Path, stores: &[StoreId]) -> Result<()> {
     let members = Members::of_dir(dir)?;
     let config = Config { data_dir: dir.to_owned(), ..Config::default() };
     let _lock = super::lock_dir(&config)?;
@@ -36,7 +37,7 @@ pub fn recover(dir: &Path, stores: &[u64]) -> Result<()> {
         }
         for (key, value) in state.system_scan(STORE_PREFIX) {
             if let Some(store) =
-                Store::decode(value).ok().filter(|store| !stores.is_empty() && !stores.contains(&store.id))
+                Store::decode(value).ok().filter(|store| !stores.is_empty() && !stores.contains(&store.id()))
             {
                 let gone = Store {
                     state: StoreState::Tombstone.into(),

@@ -41,7 +41,7 @@ impl PdService {
     /// A region by its id.
     pub async fn get_region_by_id(&self, request: GetRegionByIdRequest) -> Result<GetRegionResponse, Status> {
         let leading = self.check(request.header.as_ref())?;
-        Ok(self.look_up(&leading, |view| view.regions.by_id(request.region_id)))
+        Ok(self.look_up(&leading, |view| view.regions.by_id(request.region_id())))
     }
 
     fn look_up(
@@ -115,7 +115,7 @@ impl PdService {
                 if info.meta.start_key > covered {
                     break;
                 }
-                if regions.len() < limit && seen.insert(info.meta.id) {
+                if regions.len() < limit && seen.insert(info.meta.id()) {
                     regions.push(to_region(info));
                 }
                 covered = info.meta.end_key.clone();
@@ -174,7 +174,7 @@ impl PdService {
         request: &RegionHeartbeatRequest,
     ) -> Option<RegionHeartbeatResponse> {
         let region = request.region.as_ref()?;
-        let since_ms = leading.cluster.view().regions.by_id(region.id)?.since_ms;
+        let since_ms = leading.cluster.view().regions.by_id(region.id())?.since_ms;
         if self.clock.now_ms().saturating_sub(since_ms) < KEYSPACE_SPLIT_AFTER_MS {
             return None;
         }
@@ -199,11 +199,11 @@ impl PdService {
         request: &RegionHeartbeatRequest,
         now_ms: u64,
     ) -> Option<RegionHeartbeatResponse> {
-        let region = leading.cluster.view().regions.by_id(request.region.as_ref()?.id)?.clone();
+        let region = leading.cluster.view().regions.by_id(request.region.as_ref()?.id())?.clone();
         let mut controller = leading.scheduling.controller.lock();
-        let running = controller.is_running(region.meta.id);
+        let running = controller.is_running(region.meta.id());
         let mut answer = controller.on_heartbeat(&region, now_ms);
-        let goes_on = controller.is_running(region.meta.id);
+        let goes_on = controller.is_running(region.meta.id());
         if running && !goes_on {
             leading.scheduling.wake(); // there is room for the next one
         }
@@ -231,7 +231,7 @@ impl PdService {
             return refuse(self.error(ErrorType::InvalidValue, text));
         }
         if is_older(&leading, &region) {
-            let text = format!("region {} has a newer epoch: it was split or merged meanwhile", region.id);
+            let text = format!("region {} has a newer epoch: it was split or merged meanwhile", region.id());
             return refuse(self.error(ErrorType::Unknown, text));
         }
         let peers = region.peers.len() as u64;
@@ -251,10 +251,10 @@ impl PdService {
     pub async fn get_operator(&self, request: GetOperatorRequest) -> Result<GetOperatorResponse, Status> {
         let leading = self.check(request.header.as_ref())?;
         let controller = leading.scheduling.controller.lock();
-        let region_id = request.region_id;
+        let region_id = request.region_id();
         let Some(operator) = controller.of_region(region_id) else {
             let header = self.error(ErrorType::RegionNotFound, format!("region {region_id} has no operator"));
-            return Ok(GetOperatorResponse { header, region_id, ..Default::default() });
+            return Ok(GetOperatorResponse { header, region_id: region_id.get(), ..Default::default() });
         };
         let status = match operator.status {
             operator::Status::Running => OperatorStatus::Running,
@@ -265,7 +265,7 @@ impl PdService {
         };
         Ok(GetOperatorResponse {
             header: self.ok(),
-            region_id,
+            region_id: region_id.get(),
             status: status as i32,
             desc: operator.to_string().into(),
             kind: operator.kind.name().into(),
@@ -289,7 +289,7 @@ impl PdService {
 fn is_older(leading: &Leading, region: &Region) -> bool {
     let epoch = region.region_epoch.unwrap_or_default();
     let view = leading.cluster.view();
-    view.regions.by_id(region.id).is_some_and(|known| epoch.version < known.epoch().version)
+    view.regions.by_id(region.id()).is_some_and(|known| epoch.version < known.epoch().version)
 }
 
 fn limit(limit: i32) -> usize {

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures::{Stream, StreamExt};
 use parking_lot::{Mutex, RwLock};
+use rutile_proto::ids::{PeerId, RegionId, StoreId};
 use rutile_proto::metapb::StoreState;
 use rutile_proto::pdpb::{RegionHeartbeatRequest, RegionHeartbeatResponse};
 use tokio::sync::{Notify, mpsc};
@@ -45,7 +46,7 @@ pub struct Scheduling {
     config: RwLock<Arc<ScheduleConfig>>,
     /// The operators.
     pub controller: Mutex<Controller>,
-    streams: Mutex<HashMap<u64, mpsc::Sender<RegionHeartbeatResponse>>>,
+    streams: Mutex<HashMap<StoreId, mpsc::Sender<RegionHeartbeatResponse>>>,
     groups: Mutex<HashMap<String, Group>>,
     wake: Notify,
     seed: AtomicU64,
@@ -80,7 +81,7 @@ impl Scheduling {
         let mut streams = self.streams.lock();
         for mut answer in answers {
             answer.header = service.ok();
-            let Some(store) = answer.target_peer.map(|peer| peer.store_id) else { continue };
+            let Some(store) = answer.target_peer.map(|peer| peer.store_id()) else { continue };
             if let Some(stream) = streams.get(&store)
                 && let Err(mpsc::error::TrySendError::Closed(_)) = stream.try_send(answer)
             {
@@ -127,8 +128,9 @@ impl Leading {
             return self.start_merge(&region, target, proposal.kind, reason, now_ms);
         }
         let ids = new_ids(&self.ids, builder::new_peers(&region, &proposal.goal)).await?;
-        let steps =
-            self.with_view(now_ms, |cluster, _| builder::build(cluster, &region, &proposal.goal, ids));
+        let steps = self.with_view(now_ms, |cluster, _| {
+            builder::build(cluster, &region, &proposal.goal, ids.map(PeerId))
+        });
         let steps = steps.map_err(Error::Invalid)?;
         let operator = Operator::new(&region, reason, proposal.kind, steps, now_ms);
         self.add_operator(operator)
@@ -142,7 +144,7 @@ impl Leading {
     fn start_merge(
         &self,
         source: &RegionInfo,
-        target: u64,
+        target: RegionId,
         kind: Kind,
         reason: &str,
         now_ms: u64,
@@ -153,25 +155,26 @@ impl Leading {
         let target = target.ok_or_else(|| Error::Invalid("the neighbour is gone".into()))?;
         let neighbours = source.meta.end_key == target.meta.start_key && !source.meta.end_key.is_empty()
             || target.meta.end_key == source.meta.start_key && !target.meta.end_key.is_empty();
-        let stores =
-            |region: &RegionInfo| -> BTreeSet<u64> { region.meta.peers.iter().map(|p| p.store_id).collect() };
+        let stores = |region: &RegionInfo| -> BTreeSet<StoreId> {
+            region.meta.peers.iter().map(|p| p.store_id()).collect()
+        };
         if !neighbours || stores(source) != stores(&target) {
             let text = "only neighbours whose peers are on the same stores can be merged";
             return Err(Error::Invalid(text.into()));
         }
         let mut controller = self.scheduling.controller.lock();
-        let wait = Step::AwaitMerge { source: source.meta.id };
+        let wait = Step::AwaitMerge { source: source.meta.id() };
         controller.add(Operator::new(&target, reason, kind, vec![wait], now_ms)).map_err(Error::Invalid)?;
         let merge = Step::Merge(target.meta.clone());
         let added = controller.add(Operator::new(source, reason, kind, vec![merge], now_ms));
         if added.is_err() {
-            controller.cancel(target.meta.id);
+            controller.cancel(target.meta.id());
         }
         added.map_err(Error::Invalid)
     }
 
     /// Spreads a region within its group.
-    pub async fn scatter(&self, region_id: u64, group: &str, now_ms: u64) -> Result<()> {
+    pub async fn scatter(&self, region_id: RegionId, group: &str, now_ms: u64) -> Result<()> {
         let region = self.cluster.view().regions.by_id(region_id).cloned();
         let region = region.ok_or_else(|| Error::Invalid(format!("there is no region {region_id}")))?;
         let proposal = self.with_view(now_ms, |cluster, _| {
@@ -194,20 +197,20 @@ impl Leading {
 
     /// Stores that are being decommissioned and hold nothing any more are gone for good.
     async fn bury_empty_stores(&self, now_ms: u64) -> Result<()> {
-        let empty: Vec<u64> = self.with_view(now_ms, |cluster, view| {
+        let empty: Vec<StoreId> = self.with_view(now_ms, |cluster, view| {
             let leaving = cluster.stores.values().filter(|store| store.health == Health::Offline);
             leaving
                 .filter(|store| {
-                    view.regions.iter().all(|r| r.meta.peers.iter().all(|p| p.store_id != store.id))
+                    view.regions.iter().all(|r| r.meta.peers.iter().all(|p| p.store_id() != store.id))
                 })
                 .map(|store| store.id)
                 .collect()
         });
         for id in empty {
             if let Err(text) = self.cluster.set_store_state(id, StoreState::Tombstone, now_ms).await? {
-                tracing::warn!(store = id, "{text}");
+                tracing::warn!(store = %id, "{text}");
             } else {
-                tracing::info!(store = id, "the store is empty and gone for good");
+                tracing::info!(store = %id, "the store is empty and gone for good");
             }
         }
         Ok(())
@@ -250,7 +253,7 @@ impl PdService {
         let now_ms = self.clock.now_ms();
         let alone = leading.cluster.view().stores.iter().filter(|store| !store.is_tombstone()).count() < 2;
         if !alone {
-            let lost: Vec<u64> = leading.with_view(now_ms, |cluster, _| {
+            let lost: Vec<StoreId> = leading.with_view(now_ms, |cluster, _| {
                 let lost = cluster.stores.values().filter(|store| store.health != Health::Up);
                 lost.map(|store| store.id).collect()
             });
@@ -292,14 +295,14 @@ impl PdService {
                 }
             };
             let term = leading.store.bound_term();
-            let mut store = 0;
+            let mut store = StoreId::UNSET;
             loop {
                 let answer = tokio::select! {
                     request = requests.next() => match request {
                         None => return,
                         Some(Err(status)) => Err(status),
                         Some(Ok(request)) => {
-                            let from = request.leader.map_or(0, |leader| leader.store_id);
+                            let from = request.leader.map_or(StoreId::UNSET, |leader| leader.store_id());
                             if from != store {
                                 store = from;
                                 leading.scheduling.streams.lock().insert(store, sender.clone());

@@ -262,12 +262,12 @@ impl PdService {
         if !view.bootstrapped {
             return Ok(GetStoreResponse { header: self.not_bootstrapped(), ..Default::default() });
         }
-        match view.stores.get(request.store_id) {
+        match view.stores.get(request.store_id()) {
             Some(info) => {
                 Ok(GetStoreResponse { header: self.ok(), store: Some(info.to_meta()), stats: info.stats })
             }
             None => {
-                let text = format!("invalid store ID {}, not found", request.store_id);
+                let text = format!("invalid store ID {}, not found", request.store_id());
                 Ok(GetStoreResponse { header: self.error(ErrorType::Unknown, text), ..Default::default() })
             }
         }
@@ -322,7 +322,7 @@ impl PdService {
             // Members have come or gone.
             self.raise_release(&leading).await?;
         }
-        let store_id = stats.store_id;
+        let store_id = stats.store_id();
         let tombstone = leading.cluster.view().stores.get(store_id).is_some_and(|info| info.is_tombstone());
         let header = if tombstone {
             self.error(ErrorType::StoreTombstone, format!("store {store_id} is tombstone"))

@@ -5,6 +5,7 @@ mod operate;
 use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
+use rutile_proto::ids::{RegionId, StoreId};
 
 pub use self::operate::*;
 
@@ -303,12 +304,12 @@ pub enum StoreCommand {
     /// Shows it.
     Show {
         /// The store's id.
-        id: u64,
+        id: StoreId,
     },
     /// Moves everything off it; then it is gone for good.
     Decommission {
         /// The store's id.
-        id: u64,
+        id: StoreId,
         /// Shows the progress until it is empty.
         #[arg(long)]
         wait: bool,
@@ -316,12 +317,12 @@ pub enum StoreCommand {
     /// Shows what it still holds.
     Progress {
         /// The store's id.
-        id: u64,
+        id: StoreId,
     },
     /// Lets a store stay that was to be decommissioned.
     Keep {
         /// The store's id.
-        id: u64,
+        id: StoreId,
     },
 }
 
@@ -331,7 +332,7 @@ pub enum OperatorCommand {
     /// Shows those under way, or the newest one of a region.
     Show {
         /// The region's id.
-        region: Option<u64>,
+        region: Option<RegionId>,
     },
     /// Shows those that ended.
     History,
@@ -344,7 +345,7 @@ pub enum OperatorCommand {
     /// Ends the one of a region.
     Cancel {
         /// The region's id.
-        region: u64,
+        region: RegionId,
     },
 }
 
@@ -354,37 +355,37 @@ pub enum NewOperator {
     /// Lets a peer take the lead.
     TransferLeader {
         /// The region's id.
-        region: u64,
+        region: RegionId,
         /// The store of the peer.
-        store: u64,
+        store: StoreId,
     },
     /// Adds a peer.
     AddPeer {
         /// The region's id.
-        region: u64,
+        region: RegionId,
         /// The store of the new peer.
-        store: u64,
+        store: StoreId,
     },
     /// Removes a peer.
     RemovePeer {
         /// The region's id.
-        region: u64,
+        region: RegionId,
         /// The store of the peer.
-        store: u64,
+        store: StoreId,
     },
     /// Moves a peer.
     TransferPeer {
         /// The region's id.
-        region: u64,
+        region: RegionId,
         /// The store of the peer.
-        from: u64,
+        from: StoreId,
         /// The store of the new peer.
-        to: u64,
+        to: StoreId,
     },
     /// Cuts a region in two or more.
     Split {
         /// The region's id.
-        region: u64,
+        region: RegionId,
         /// Keys as clients give them in transactions: text, hexadecimal after 0x, or table: and a table (its id, or database.table).
         /// The store chooses when left out.
         keys: Vec<String>,
@@ -392,15 +393,15 @@ pub enum NewOperator {
     /// Makes a region part of its neighbour.
     Merge {
         /// The region's id.
-        region: u64,
+        region: RegionId,
         /// The neighbour's id.
-        target: u64,
+        target: RegionId,
     },
     /// Spreads regions over the stores.
     Scatter {
         /// The regions' ids.
         #[arg(required = true)]
-        regions: Vec<u64>,
+        regions: Vec<RegionId>,
     },
 }
 
@@ -441,7 +442,7 @@ pub enum RegionBy {
     /// By its id.
     Id {
         /// The region's id.
-        id: u64,
+        id: RegionId,
     },
     /// By a key: text, or hexadecimal after 0x. As clients give it in transactions.
     Key {

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use rutile_proto::ids::StoreId;
 
 /// A cluster, and who asks.
 #[derive(Debug, Clone, Args)]
@@ -171,5 +172,5 @@ pub struct RecoverArgs {
     pub kv_dir: Option<PathBuf>,
     /// All stores that are left, if there are several; the command is then run for each.
     #[arg(long, value_name = "ID,…", value_delimiter = ',')]
-    pub survivors: Vec<u64>,
+    pub survivors: Vec<StoreId>,
 }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use rutile_net::http;
 use rutile_proto::codec;
+use rutile_proto::ids::StoreId;
 use serde_json::{Value, json};
 
 use super::{Pd, keys, show, table_id};
@@ -72,7 +73,7 @@ impl Pd {
     }
 
     /// Prints what a store still holds; true when it is gone.
-    async fn show_progress(&self, id: u64) -> Result<bool> {
+    async fn show_progress(&self, id: StoreId) -> Result<bool> {
         let progress = self.http("GET", &format!("/store/{id}/progress"), None).await?;
         let state = progress["state_name"].as_str().unwrap_or_default();
         say!(

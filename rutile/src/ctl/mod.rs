@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use rutile_net::{Dial, bare, root_cause};
 use rutile_proto::codec;
-use rutile_proto::ids::Timestamp;
+use rutile_proto::ids::{RegionId, Timestamp};
 use rutile_proto::key::txn_pd_key;
 use rutile_proto::kvrpcpb::{Context, MvccGetByKeyRequest};
 use rutile_proto::metapb::{Peer, Region};
@@ -140,19 +140,19 @@ impl Pd {
         };
         let response = self.stub.scan_regions(request).await.map_err(failed)?.into_inner();
         check(response.header)?;
-        let wanted: BTreeSet<u64> =
-            response.regions.iter().filter_map(|region| Some(region.region.as_ref()?.id)).collect();
+        let wanted: BTreeSet<RegionId> =
+            response.regions.iter().filter_map(|region| Some(region.region.as_ref()?.id())).collect();
         let all = self.http("GET", "/regions", None).await?;
         say!("{}", show::REGION_HEADING);
         for region in all["regions"].as_array().into_iter().flatten() {
-            if region["id"].as_u64().is_some_and(|id| wanted.contains(&id)) {
+            if region["id"].as_u64().is_some_and(|id| wanted.contains(&RegionId(id))) {
                 say!("{}", show::region(region));
             }
         }
         Ok(())
     }
 
-    async fn region_by_id(&mut self, id: u64) -> Result<()> {
+    async fn region_by_id(&mut self, id: RegionId) -> Result<()> {
         let region = self.http("GET", &format!("/region/id/{id}"), None).await?;
         say!("{}\n{}", show::REGION_HEADING, show::region(&region));
         Ok(())

@@ -22,7 +22,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use dashmap::DashMap;
 use parking_lot::{Mutex, RwLock};
-use rutile_proto::ids::Timestamp;
+use rutile_proto::ids::{RegionId, Timestamp};
 use rutile_proto::kvrpcpb::Context;
 use smallvec::SmallVec;
 
@@ -151,7 +151,7 @@ impl Default for Shared {
 /// All of a store.
 #[derive(Default)]
 pub struct VersionCaches {
-    regions: DashMap<u64, Arc<VersionCache>, ahash::RandomState>,
+    regions: DashMap<RegionId, Arc<VersionCache>, ahash::RandomState>,
     shared: Arc<Shared>,
 }
 
@@ -189,12 +189,12 @@ impl VersionCaches {
 
     /// Of a region that was read before.
     #[must_use]
-    pub fn get(&self, region_id: u64) -> Option<Arc<VersionCache>> {
+    pub fn get(&self, region_id: RegionId) -> Option<Arc<VersionCache>> {
         self.regions.get(&region_id).map(|cache| Arc::clone(&cache))
     }
 
     /// A new one for a region, in place of what there was.
-    pub fn begin(&self, region_id: u64) -> Option<Arc<VersionCache>> {
+    pub fn begin(&self, region_id: RegionId) -> Option<Arc<VersionCache>> {
         if self.shared.bytes_max.load(Ordering::Relaxed) == 0 {
             return None;
         }

@@ -44,7 +44,7 @@ pub(in crate::raftstore) async fn split(
 ) -> RegionResult<Vec<metapb::Region>> {
     let region = &published.region;
     if !published.is_leader {
-        return Err(region_error::not_leader(region.id, published.leader));
+        return Err(region_error::not_leader(region.id(), published.leader));
     }
     let keys = cuts(region, keys);
     if keys.is_empty() {
@@ -65,8 +65,8 @@ pub(in crate::raftstore) async fn split(
     let data = command::encode_split(version, &SplitCommand { pieces });
     let (tx, rx) = oneshot::channel();
     let callback = Callback::Admin(Box::new(move |result| drop(tx.send(result))));
-    let propose = StoreMsg::Propose { region_id: region.id, term: published.term, data, callback };
-    let _ = ctx.store_of(region.id).send(propose);
+    let propose = StoreMsg::Propose { region_id: region.id(), term: published.term, data, callback };
+    let _ = ctx.store_of(region.id()).send(propose);
     rx.await.unwrap_or_else(|_| Err(region_error::undetermined("the store stops")))
 }
 

@@ -17,5 +17,5 @@ pub(in crate::raftstore) async fn hand_over(ctx: &StoreContext, region: &metapb:
     let preparing: Vec<_> =
         ctx.observers.read().iter().filter_map(|observer| observer.before_hand_over(&context)).collect();
     let _ = tokio::time::timeout(PREPARATION_MAX, futures::future::join_all(preparing)).await;
-    let _ = ctx.store_of(region.id).send(StoreMsg::TransferLeader { region_id: region.id, peer });
+    let _ = ctx.store_of(region.id()).send(StoreMsg::TransferLeader { region_id: region.id(), peer });
 }

@@ -92,10 +92,10 @@ impl Applier {
         if version == current || planted!(ForgetEpoch) {
             return Some(callback);
         }
-        assert!(version < current, "an entry of region {} from a later epoch", delegate.region.id);
+        assert!(version < current, "an entry of region {} from a later epoch", delegate.region.id());
         if let Some(callback) = callback {
             callback
-                .fail(region_error::epoch_not_match(delegate.region.id, vec![(*delegate.region).clone()]));
+                .fail(region_error::epoch_not_match(delegate.region.id(), vec![(*delegate.region).clone()]));
         }
         None
     }
@@ -167,14 +167,14 @@ impl Applier {
                 region: Some(region.clone()),
                 ..Default::default()
             };
-            self.batch.put(Cf::Raft, &keys::region_state(region.id), &state.encode_to_vec());
-            if region.id != delegate.region.id {
+            self.batch.put(Cf::Raft, &keys::region_state(region.id()), &state.encode_to_vec());
+            if region.id() != delegate.region.id() {
                 let state = RaftApplyState {
                     applied_index: INIT_LOG_INDEX,
                     commit_term: INIT_LOG_TERM,
                     ..Default::default()
                 };
-                self.batch.put(Cf::Raft, &keys::apply_state(region.id), &state.encode_to_vec());
+                self.batch.put(Cf::Raft, &keys::apply_state(region.id()), &state.encode_to_vec());
             }
         }
         let regions: Vec<_> = regions.into_iter().map(Arc::new).collect();
@@ -191,7 +191,8 @@ impl Applier {
         self.failed = true;
         self.engine.fail(Error::Corruption(format!(
             "raft log entry {} of region {} cannot be decoded",
-            entry.index, delegate.region.id
+            entry.index,
+            delegate.region.id()
         )));
     }
 }
@@ -231,6 +232,8 @@ fn split_region(region: &metapb::Region, split: &SplitCommand) -> Option<Vec<met
 
 #[cfg(test)]
 mod tests {
+    use rutile_proto::ids::PeerId;
+
     use super::*;
     use crate::raftstore::command::SplitPiece;
 
@@ -251,7 +254,7 @@ mod tests {
         let ranges: Vec<_> = regions.iter().map(|r| (r.id, &r.start_key[..], &r.end_key[..])).collect();
         assert_eq!(ranges, [(10, &b"b"[..], &b"d"[..]), (20, b"d", b"m"), (1, b"m", b"y")]);
         assert!(regions.iter().all(|r| r.region_epoch.unwrap().version == 9));
-        assert_eq!(regions[1].peers[0].id, 21);
+        assert_eq!(regions[1].peers[0].id(), PeerId(21));
         assert!(split(vec![piece(10, "m"), piece(20, "d")]).is_none());
         assert!(split(vec![piece(10, "b")]).is_none());
         assert!(split(vec![piece(10, "y")]).is_none());

@@ -31,15 +31,15 @@ impl Applier {
         let delegate = self.write_effects(delegate)?;
         let missing = ingest.files.iter().find_map(|meta| ingest::check_file(&self.engine, meta).err());
         let Some(error) = missing else { return Some((delegate, true)) };
-        let region_id = delegate.region.id;
+        let region_id = delegate.region.id();
         if delegate.region.peers.len() == 1 {
             // Nobody else can have it.
             self.failed = true;
             self.engine.fail(Error::Corruption(format!("region {region_id}: {error}")));
             return None;
         }
-        tracing::info!(region_id, %error, "needs a snapshot");
-        let store = &self.stores[(region_id % self.stores.len() as u64) as usize];
+        tracing::info!(%region_id, %error, "needs a snapshot");
+        let store = &self.stores[(region_id.get() % self.stores.len() as u64) as usize];
         let _ = store.send(StoreMsg::NeedsSnapshot { region_id });
         Some((delegate, false))
     }
@@ -80,7 +80,7 @@ impl Applier {
         self.engine.ingest(&files)?;
         edge!("raftstore::ingest::after");
         metrics::FILES_INGESTED.inc_by(files.len() as u64);
-        self.ingested.add(Ingested { region_id: delegate.region.id, index, files });
+        self.ingested.add(Ingested { region_id: delegate.region.id(), index, files });
         Ok(())
     }
 }

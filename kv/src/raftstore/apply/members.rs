@@ -40,7 +40,7 @@ impl Applier {
             let changes: Vec<_> = types.zip(command.peers).collect();
             change_members(&delegate.region, &changes).map_err(region_error::other)
         } else {
-            Err(region_error::epoch_not_match(delegate.region.id, vec![(*delegate.region).clone()]))
+            Err(region_error::epoch_not_match(delegate.region.id(), vec![(*delegate.region).clone()]))
         };
         let (changed, callback) = match result {
             Ok(region) => {
@@ -49,7 +49,7 @@ impl Applier {
                     region: Some(region.clone()),
                     ..Default::default()
                 };
-                self.batch.put(Cf::Raft, &keys::region_state(region.id), &state.encode_to_vec());
+                self.batch.put(Cf::Raft, &keys::region_state(region.id()), &state.encode_to_vec());
                 delegate.region = Arc::new(region);
                 (Some((Arc::clone(&delegate.region), change)), callback)
             }
@@ -71,8 +71,8 @@ pub(crate) fn change_members(
     let joint = is_joint(region);
     let (peers, steps) = match changes.len() {
         0 if joint => leave_joint(region),
-        0 => return Err(format!("region {} is not in a joint configuration", region.id)),
-        _ if joint => return Err(format!("region {} is in a joint configuration already", region.id)),
+        0 => return Err(format!("region {} is not in a joint configuration", region.id())),
+        _ if joint => return Err(format!("region {} is in a joint configuration already", region.id())),
         n => {
             let mut peers = region.peers.clone();
             for (kind, peer) in changes {
@@ -116,14 +116,19 @@ fn change_one(
     peer: &metapb::Peer,
     joint: bool,
 ) -> Result<(), String> {
-    let at = peers.iter().position(|p| p.store_id == peer.store_id);
+    let at = peers.iter().position(|p| p.store_id() == peer.store_id());
     if let Some(at) = at
-        && peers[at].id != peer.id
+        && peers[at].id() != peer.id()
     {
-        return Err(format!("store {} has peer {} already, not {}", peer.store_id, peers[at].id, peer.id));
+        return Err(format!(
+            "store {} has peer {} already, not {}",
+            peer.store_id(),
+            peers[at].id(),
+            peer.id()
+        ));
     }
-    if at.is_none() && peers.iter().any(|p| p.id == peer.id) {
-        return Err(format!("peer {} is on another store", peer.id));
+    if at.is_none() && peers.iter().any(|p| p.id() == peer.id()) {
+        return Err(format!("peer {} is on another store", peer.id()));
     }
     let new = |role: PeerRole| metapb::Peer { role: role.into(), ..*peer };
     let incoming = if joint { PeerRole::IncomingVoter } else { PeerRole::Voter };
@@ -131,15 +136,15 @@ fn change_one(
     match (at.map(|at| (at, peers[at].role())), kind) {
         (None, ConfChangeType::AddNode) => peers.push(new(incoming)),
         (None, ConfChangeType::AddLearnerNode) => peers.push(new(PeerRole::Learner)),
-        (None, ConfChangeType::RemoveNode) => return Err(format!("peer {} is no member", peer.id)),
+        (None, ConfChangeType::RemoveNode) => return Err(format!("peer {} is no member", peer.id())),
         (Some((at, PeerRole::Learner)), ConfChangeType::AddNode) => peers[at].set_role(incoming),
         (Some((at, PeerRole::Voter)), ConfChangeType::AddLearnerNode) => peers[at].set_role(demoted),
         (Some((at, PeerRole::Learner)), ConfChangeType::RemoveNode) => drop(peers.remove(at)),
         (Some((at, PeerRole::Voter)), ConfChangeType::RemoveNode) if !joint => drop(peers.remove(at)),
         (Some((_, PeerRole::Voter)), ConfChangeType::RemoveNode) => {
-            return Err(format!("peer {} votes: it must become a learner first", peer.id));
+            return Err(format!("peer {} votes: it must become a learner first", peer.id()));
         }
-        (Some((_, role)), _) => return Err(format!("peer {} is {role:?} already", peer.id)),
+        (Some((_, role)), _) => return Err(format!("peer {} is {role:?} already", peer.id())),
     }
     Ok(())
 }

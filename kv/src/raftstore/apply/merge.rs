@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use prost::Message as _;
 use raft::eraftpb::Entry;
+use rutile_proto::ids::RegionId;
 use rutile_proto::metapb;
 use rutile_proto::raft_serverpb::{MergeState, PeerState, RaftApplyState, RegionLocalState};
 
@@ -29,7 +30,7 @@ fn admin(callback: Option<Callback>) -> Option<AdminCallback> {
 impl Applier {
     fn put_state(&mut self, kind: PeerState, region: &metapb::Region, merge_state: Option<MergeState>) {
         let state = RegionLocalState { state: kind.into(), region: Some(region.clone()), merge_state };
-        self.batch.put(Cf::Raft, &keys::region_state(region.id), &state.encode_to_vec());
+        self.batch.put(Cf::Raft, &keys::region_state(region.id()), &state.encode_to_vec());
     }
 
     /// The source takes no more writes, and its members do not change any more.
@@ -44,7 +45,7 @@ impl Applier {
         let mut region = (*delegate.region).clone();
         let epoch = region.region_epoch.get_or_insert_default();
         if epoch.conf_ver != prepare.conf_ver {
-            let error = region_error::epoch_not_match(region.id, vec![(*delegate.region).clone()]);
+            let error = region_error::epoch_not_match(region.id(), vec![(*delegate.region).clone()]);
             callback.into_iter().for_each(|callback| callback(Err(error.clone())));
             delegate.results.push(ExecResult::MergeEnded { region: None });
             return;
@@ -85,7 +86,7 @@ impl Applier {
         let source = commit.source.clone().unwrap_or_default();
         let merged = if expects(delegate, commit) { merge_regions(&delegate.region, &source) } else { None };
         let Some(region) = merged else {
-            let error = region_error::epoch_not_match(delegate.region.id, vec![(*delegate.region).clone()]);
+            let error = region_error::epoch_not_match(delegate.region.id(), vec![(*delegate.region).clone()]);
             callback.into_iter().for_each(|callback| callback(Err(error.clone())));
             return;
         };
@@ -94,7 +95,7 @@ impl Applier {
         // With the index of the prepare: its log was taken over here to its end.
         let state = MergeState { target: Some(region.clone()), commit: commit.commit, ..Default::default() };
         self.put_state(PeerState::Tombstone, &tombstone, Some(state));
-        self.batch.delete(Cf::Raft, &keys::apply_state(source.id));
+        self.batch.delete(Cf::Raft, &keys::apply_state(source.id()));
         let (region, source) = (Arc::new(region), Arc::new(source));
         delegate.region = Arc::clone(&region);
         delegate.results.push(ExecResult::MergeCommitted { region, source, callback });
@@ -114,18 +115,18 @@ impl Applier {
             // Has no effect.
             return Some((delegate, true));
         }
-        let target_id = delegate.region.id;
+        let target_id = delegate.region.id();
         let delegate = self.write_effects(delegate)?;
-        let source_id = commit.source.as_ref().map_or(0, |s| s.id);
+        let source_id = commit.source.as_ref().map_or(RegionId::UNSET, |s| s.id());
         match self.source(source_id) {
             Ok(Source::Prepared(index)) if index == commit.commit => Some((delegate, true)),
             Ok(Source::Gone) => {
-                let store = &self.stores[(target_id % self.stores.len() as u64) as usize];
+                let store = &self.stores[(target_id.get() % self.stores.len() as u64) as usize];
                 let _ = store.send(StoreMsg::NeedsSnapshot { region_id: target_id });
                 Some((delegate, false))
             }
             Ok(_) => {
-                let store = &self.stores[(source_id % self.stores.len() as u64) as usize];
+                let store = &self.stores[(source_id.get() % self.stores.len() as u64) as usize];
                 let _ = store.send(StoreMsg::CatchUp { region_id: source_id, target_id, commit });
                 Some((delegate, false))
             }
@@ -137,7 +138,7 @@ impl Applier {
         }
     }
 
-    fn source(&self, source_id: u64) -> Result<Source, Error> {
+    fn source(&self, source_id: RegionId) -> Result<Source, Error> {
         let Some(state) = self.engine.get(Cf::Raft, &keys::region_state(source_id))? else {
             return Ok(Source::Behind);
         };
@@ -158,13 +159,13 @@ impl Applier {
 
     /// The region waits with an entry and all that follow.
     pub(super) fn pause(&mut self, mut delegate: Box<Delegate>, rest: ApplyTask) {
-        tracing::debug!(region_id = delegate.region.id, "waits before an entry that cannot be applied yet");
+        tracing::debug!(region_id = %delegate.region.id(), "waits before an entry that cannot be applied yet");
         delegate.waiting = Some(VecDeque::from([rest]));
-        self.delegates.insert(delegate.region.id, delegate);
+        self.delegates.insert(delegate.region.id(), delegate);
     }
 
     /// The source is ready: the target goes on.
-    pub(super) fn resume(&mut self, region_id: u64) {
+    pub(super) fn resume(&mut self, region_id: RegionId) {
         let Some(delegate) = self.delegates.get_mut(&region_id) else { return };
         for task in delegate.waiting.take().into_iter().flatten() {
             self.apply(task);

@@ -21,7 +21,7 @@ use ahash::AHashMap;
 use crossbeam_channel::{Receiver, Sender};
 use prost::Message as _;
 use raft::eraftpb::Entry;
-use rutile_proto::ids::Timestamp;
+use rutile_proto::ids::{RegionId, Timestamp};
 use rutile_proto::metapb;
 use rutile_proto::raft_serverpb::RaftApplyState;
 
@@ -41,7 +41,7 @@ const BATCH_SIZE_BYTES_MAX: usize = 4 << 20;
 
 /// Committed entries of one region, with who waits for which of them (in index order).
 pub(crate) struct ApplyTask {
-    pub(crate) region_id: u64,
+    pub(crate) region_id: RegionId,
     pub(crate) entries: Vec<Entry>,
     pub(crate) callbacks: Vec<(u64, Callback)>,
     /// When they were handed over, to be measured.
@@ -66,7 +66,7 @@ pub(crate) enum ApplyMsg {
     Clear(ClearTask),
     /// What the region waited for has happened.
     Resume {
-        region_id: u64,
+        region_id: RegionId,
     },
     Stop,
 }
@@ -109,12 +109,12 @@ pub(crate) struct Applier {
     /// To the store thread that owns a region, by region id.
     stores: Vec<Sender<StoreMsg>>,
     /// Told when a region was written to so much that its size should be looked at.
-    size_checks: tokio::sync::mpsc::UnboundedSender<u64>,
+    size_checks: tokio::sync::mpsc::UnboundedSender<RegionId>,
     split_check_diff: u64,
     region_tasks: Sender<RegionTask>,
-    delegates: AHashMap<u64, Box<Delegate>>,
+    delegates: AHashMap<RegionId, Box<Delegate>>,
     batch: WriteBatch,
-    dirty: Vec<u64>,
+    dirty: Vec<RegionId>,
     /// Since when the batch's oldest entry is committed.
     oldest: Option<Instant>,
     done: Vec<WriteCallback>,
@@ -129,7 +129,7 @@ impl Applier {
         engine: Engine,
         rx: Receiver<ApplyMsg>,
         stores: Vec<Sender<StoreMsg>>,
-        size_checks: tokio::sync::mpsc::UnboundedSender<u64>,
+        size_checks: tokio::sync::mpsc::UnboundedSender<RegionId>,
         split_check_diff: u64,
         region_tasks: Sender<RegionTask>,
         ingested: IngestedFiles,
@@ -186,7 +186,7 @@ impl Applier {
 
     /// `false` when told to stop or when the engine fails.
     fn handle(&mut self, msg: ApplyMsg) -> bool {
-        let ended = |this: &mut Self, region_id: u64| {
+        let ended = |this: &mut Self, region_id: RegionId| {
             let written = this.flush();
             written.then(|| this.delegates.remove(&region_id).map(|delegate| end_delegate(*delegate)))
         };
@@ -245,7 +245,7 @@ impl Applier {
             // It waits for another region, which must be able to go on.
             task.queued = None;
             waiting.push_back(task);
-            self.delegates.insert(delegate.region.id, delegate);
+            self.delegates.insert(delegate.region.id(), delegate);
             return;
         }
         let ApplyTask { region_id, entries, callbacks, at, queued: _queued } = task;
@@ -301,7 +301,7 @@ impl Applier {
 
     /// Writes what is in the batch, with a delegate that is being worked on. `None` when the engine failed.
     fn write_effects(&mut self, mut delegate: Box<Delegate>) -> Option<Box<Delegate>> {
-        let region_id = delegate.region.id;
+        let region_id = delegate.region.id();
         if !delegate.dirty {
             delegate.dirty = true;
             self.dirty.push(region_id);
@@ -371,7 +371,7 @@ impl Applier {
         true
     }
 
-    fn publish(&mut self, region_id: u64) {
+    fn publish(&mut self, region_id: RegionId) {
         let Some(delegate) = self.delegates.get_mut(&region_id) else { return };
         delegate.dirty = false;
         let handle = &delegate.handle;
@@ -385,13 +385,13 @@ impl Applier {
     }
 
     /// The store thread is only woken when there is something for it to do.
-    fn tell_store(&mut self, region_id: u64) {
+    fn tell_store(&mut self, region_id: RegionId) {
         let Some(delegate) = self.delegates.get_mut(&region_id) else { return };
         let results = std::mem::take(&mut delegate.results);
         if results.is_empty() && !delegate.handle.take_notice(delegate.applied_index) {
             return;
         }
-        let store = &self.stores[(region_id % self.stores.len() as u64) as usize];
+        let store = &self.stores[(region_id.get() % self.stores.len() as u64) as usize];
         let _ = store.send(StoreMsg::Applied { region_id, results });
     }
 }

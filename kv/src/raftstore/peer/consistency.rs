@@ -56,9 +56,9 @@ impl Peer {
         if own.1 != leaders.1 {
             metrics::CONSISTENCY_ERRORS.inc();
             tracing::error!(
-                region_id = self.region.id,
-                peer_id = self.peer.id,
-                store_id = self.peer.store_id,
+                region_id = %self.region.id(),
+                peer_id = %self.peer.id(),
+                store_id = %self.peer.store_id(),
                 index = own.0,
                 "this replica's data differs from that of its leader"
             );

@@ -7,6 +7,7 @@
 use std::sync::atomic::Ordering;
 
 use raft::eraftpb::Message;
+use rutile_proto::ids::PeerId;
 use rutile_proto::metapb;
 use rutile_proto::raft_serverpb::{ExtraMessage, ExtraMessageType, RaftMessage};
 
@@ -21,7 +22,7 @@ pub(super) struct Sleep {
     /// The clock stands still.
     asleep: bool,
     /// Followers whose clock stands still.
-    agreed: Vec<u64>,
+    agreed: Vec<PeerId>,
     /// The followers must be told that the region is awake.
     rouse: bool,
 }
@@ -57,7 +58,7 @@ impl Peer {
         if !std::mem::take(&mut self.sleep.rouse) {
             return;
         }
-        for to in self.region.peers.iter().filter(|p| p.id != self.peer.id) {
+        for to in self.region.peers.iter().filter(|p| p.id() != self.peer.id()) {
             self.send_extra(ctx, *to, ExtraMessageType::MsgRegionWakeUp);
         }
         self.raft.ping();
@@ -105,7 +106,7 @@ impl Peer {
             .region
             .peers
             .iter()
-            .filter(|p| p.id != self.peer.id && !self.sleep.agreed.contains(&p.id))
+            .filter(|p| p.id() != self.peer.id() && !self.sleep.agreed.contains(&p.id()))
             .copied()
             .collect();
         if missing.is_empty() {
@@ -163,9 +164,9 @@ impl Peer {
                 if same
                     && self.is_leader
                     && self.sleep.idle_ticks > 0
-                    && !self.sleep.agreed.contains(&from.id)
+                    && !self.sleep.agreed.contains(&from.id())
                 {
-                    self.sleep.agreed.push(from.id);
+                    self.sleep.agreed.push(from.id());
                 }
             }
             // Only who is no member any more is answered.

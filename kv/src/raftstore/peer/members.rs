@@ -47,8 +47,8 @@ impl Peer {
             peers: changes.iter().map(|(_, peer)| *peer).collect(),
         };
         if let Err(error) = self.raft.propose_conf_change(command.encode_to_vec(), change) {
-            tracing::debug!(region_id = self.region.id, %error, "change of members dropped");
-            callback(Err(region_error::not_leader(self.region.id, None)));
+            tracing::debug!(region_id = %self.region.id(), %error, "change of members dropped");
+            callback(Err(region_error::not_leader(self.region.id(), None)));
             return;
         }
         let (index, term) = (self.raft.raft.raft_log.last_index(), self.raft.raft.term);
@@ -62,13 +62,13 @@ impl Peer {
         changes: &[(ConfChangeType, metapb::Peer)],
     ) -> Result<(), rutile_proto::errorpb::Error> {
         if !self.is_leader {
-            return Err(region_error::not_leader(self.region.id, self.published().leader));
+            return Err(region_error::not_leader(self.region.id(), self.published().leader));
         }
         if epoch.is_some() && epoch != self.region.region_epoch {
-            return Err(region_error::epoch_not_match(self.region.id, vec![(*self.region).clone()]));
+            return Err(region_error::epoch_not_match(self.region.id(), vec![(*self.region).clone()]));
         }
         if self.is_merging() {
-            return Err(region_error::merging(self.region.id));
+            return Err(region_error::merging(self.region.id()));
         }
         if self.raft.raft.has_pending_conf() || !self.raft.raft.commit_to_current_term() {
             return Err(region_error::other("a change of members is on its way"));
@@ -82,7 +82,7 @@ impl Peer {
         }
         let after = change_members(&self.region, changes).map_err(region_error::other)?;
         // A leader that removes itself would leave the region without one.
-        match after.peers.iter().find(|p| p.id == self.peer.id).map(metapb::Peer::role) {
+        match after.peers.iter().find(|p| p.id() == self.peer.id()).map(metapb::Peer::role) {
             Some(PeerRole::Learner) | None => {
                 Err(region_error::other("the leader cannot leave; it must hand over first"))
             }
@@ -107,16 +107,16 @@ impl Peer {
             Ok(state) => assert!(
                 same_members(state, conf_state(&region)),
                 "raft and region {} disagree about the members",
-                region.id
+                region.id()
             ),
-            Err(error) => panic!("raft refuses the members of region {}: {error}", region.id),
+            Err(error) => panic!("raft refuses the members of region {}: {error}", region.id()),
         }
-        self.senders.retain(|s| region.peers.iter().all(|p| p.id != s.id));
-        self.heard.retain(|(id, _)| region.peers.iter().any(|p| p.id == *id));
+        self.senders.retain(|s| region.peers.iter().all(|p| p.id() != s.id()));
+        self.heard.retain(|(id, _)| region.peers.iter().any(|p| p.id() == *id));
         tracing::info!(
-            region_id = region.id,
-            store_id = ctx.store_id,
-            peers = ?region.peers.iter().map(|p| (p.id, p.store_id, p.role())).collect::<Vec<_>>(),
+            region_id = %region.id(),
+            store_id = %ctx.store_id,
+            peers = ?region.peers.iter().map(|p| (p.id(), p.store_id(), p.role())).collect::<Vec<_>>(),
             "members changed"
         );
         self.region = Arc::clone(&region);
@@ -137,7 +137,7 @@ impl Peer {
         });
         if self.is_leader {
             self.look_at_followers(ctx);
-            ctx.heartbeat(self.region.id);
+            ctx.heartbeat(self.region.id());
         }
         false
     }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use raft::GetEntriesContext;
 use raft::eraftpb::{Entry, MessageType};
+use rutile_proto::ids::RegionId;
 use rutile_proto::metapb;
 use rutile_proto::raft_serverpb::{MergeState, PeerState};
 
@@ -31,7 +32,7 @@ pub(super) struct Merge {
     state: Option<MergeState>,
     ticks: u32,
     /// The target on this store waits.
-    waiting: Option<u64>,
+    waiting: Option<RegionId>,
 }
 
 impl Peer {
@@ -81,15 +82,15 @@ impl Peer {
     ) -> Result<u64, rutile_proto::errorpb::Error> {
         let region = &self.region;
         if !self.is_leader {
-            return Err(region_error::not_leader(region.id, self.published().leader));
+            return Err(region_error::not_leader(region.id(), self.published().leader));
         }
         if epoch.is_some() && epoch != region.region_epoch {
-            return Err(region_error::epoch_not_match(region.id, vec![(**region).clone()]));
+            return Err(region_error::epoch_not_match(region.id(), vec![(**region).clone()]));
         }
-        let known = ctx.registry.get(target.id).map(|h| h.published());
+        let known = ctx.registry.get(target.id()).map(|h| h.published());
         let same = known.is_some_and(|k| k.region.region_epoch == target.region_epoch && !k.merging);
         let stores = |r: &metapb::Region| {
-            let mut stores: Vec<_> = r.peers.iter().map(|p| (p.store_id, p.role)).collect();
+            let mut stores: Vec<_> = r.peers.iter().map(|p| (p.store_id(), p.role)).collect();
             stores.sort_unstable();
             stores
         };
@@ -128,7 +129,7 @@ impl Peer {
         self.prepares += count;
         ctx.registry.end_lease(&self.handle);
         self.merge.get_or_insert(Merge { state: None, ticks: 0, waiting: None });
-        self.reads.fail_all(&region_error::merging(self.region.id));
+        self.reads.fail_all(&region_error::merging(self.region.id()));
     }
 
     /// A snapshot says how the region went on. A target that waits has to ask anew.
@@ -157,9 +158,9 @@ impl Peer {
             return;
         }
         tracing::info!(
-            region_id = region.id,
+            region_id = %region.id(),
             target = state.target.as_ref().map(|t| t.id),
-            store_id = ctx.store_id,
+            store_id = %ctx.store_id,
             "waits to be merged"
         );
         self.prepares = self.prepares.saturating_sub(1);
@@ -168,7 +169,7 @@ impl Peer {
         self.region = region;
         ctx.registry.publish(&self.handle, self.published());
         if self.is_leader {
-            ctx.heartbeat(self.region.id);
+            ctx.heartbeat(self.region.id());
         }
         if let Some(target_id) = waiting {
             let _ = ctx.applier_of(target_id).send(ApplyMsg::Resume { region_id: target_id });
@@ -182,7 +183,7 @@ impl Peer {
         }
         match region {
             Some(region) => {
-                tracing::info!(region_id = region.id, store_id = ctx.store_id, "is not merged after all");
+                tracing::info!(region_id = %region.id(), store_id = %ctx.store_id, "is not merged after all");
                 self.region = region;
                 if let Some(merge) = &mut self.merge {
                     merge.state = None;
@@ -201,7 +202,7 @@ impl Peer {
             if self.is_only_voter() {
                 ctx.registry.lease_forever(&self.handle);
             }
-            ctx.heartbeat(self.region.id);
+            ctx.heartbeat(self.region.id());
         }
     }
 
@@ -211,7 +212,7 @@ impl Peer {
         merge.ticks += 1;
         let Some(state) = merge.state.as_ref().filter(|_| merge.ticks % OFFER_TICKS == 1) else { return };
         let (Some(expected), commit) = (&state.target, state.commit) else { return };
-        let target_id = expected.id;
+        let target_id = expected.id();
         let Some(target) = ctx.registry.get(target_id) else {
             if self.is_leader && self.is_merged(ctx, target_id) && self.still_merging(ctx) {
                 self.propose_rollback();
@@ -232,7 +233,7 @@ impl Peer {
             let (version, conf_ver) = epoch(&expected);
             let source = Some((*self.region).clone());
             let offer = CommitMergeCommand { conf_ver, version, source, commit, entries, min_index };
-            let region_id = expected.id;
+            let region_id = expected.id();
             let _ = ctx.store_of(region_id).send(StoreMsg::CommitMerge { region_id, commit: offer });
         } else if self.is_leader && epoch(&known.region) > epoch(expected) && self.still_merging(ctx) {
             // Whatever changed the target came before the merge in its log: no store can commit the merge any more.
@@ -243,12 +244,12 @@ impl Peer {
     fn propose_rollback(&mut self) {
         let version = self.region.region_epoch.unwrap_or_default().version;
         if let Err(error) = self.raft.propose(Vec::new(), command::encode_rollback_merge(version)) {
-            tracing::debug!(region_id = self.region.id, %error, "rollback of a merge dropped");
+            tracing::debug!(region_id = %self.region.id(), %error, "rollback of a merge dropped");
         }
     }
 
     /// Whether a region has itself been merged into another: its log has ended on this store, without the merge that it was wanted for.
-    fn is_merged(&self, ctx: &StoreContext, region_id: u64) -> bool {
+    fn is_merged(&self, ctx: &StoreContext, region_id: RegionId) -> bool {
         let state = ctx.state_of(region_id);
         state
             .is_some_and(|s| s.state() == PeerState::Tombstone && s.merge_state.is_some_and(|m| m.commit > 0))
@@ -256,7 +257,7 @@ impl Peer {
 
     /// The source's state changes in the same batch as the target's.
     fn still_merging(&self, ctx: &StoreContext) -> bool {
-        ctx.state_of(self.region.id).is_some_and(|s| s.state() == PeerState::Merging)
+        ctx.state_of(self.region.id()).is_some_and(|s| s.state() == PeerState::Merging)
     }
 
     /// The entries `[low, last]`, or as many of the last ones as are here: the log may have been cut off, or have come by a snapshot.
@@ -276,17 +277,17 @@ impl Peer {
     pub(crate) fn propose_commit_merge(&mut self, ctx: &StoreContext, commit: &CommitMergeCommand) {
         let epoch = self.region.region_epoch.unwrap_or_default();
         let fits = (epoch.conf_ver, epoch.version) == (commit.conf_ver, commit.version);
-        let source = commit.source.as_ref().map_or(0, |s| s.id);
+        let source = commit.source.as_ref().map_or(RegionId::UNSET, |s| s.id());
         let this = (source, commit.commit, self.raft.raft.term);
         let under_way = self.merging_source == Some(this);
         if !self.is_leader || !fits || under_way || self.is_merging() {
             return;
         }
         let data = command::encode_commit_merge(commit);
-        let region_id = self.region.id;
+        let region_id = self.region.id();
         let callback: AdminCallback = Box::new(move |result| {
             if let Err(error) = result {
-                tracing::info!(region_id, source, ?error, "the merge was not committed");
+                tracing::info!(%region_id, %source, ?error, "the merge was not committed");
             }
         });
         let last = self.raft.raft.raft_log.last_index();
@@ -298,7 +299,7 @@ impl Peer {
     }
 
     /// As the source: the target on this store waits until this peer has applied its prepare.
-    pub(crate) fn catch_up(&mut self, ctx: &StoreContext, target_id: u64, commit: &CommitMergeCommand) {
+    pub(crate) fn catch_up(&mut self, ctx: &StoreContext, target_id: RegionId, commit: &CommitMergeCommand) {
         // An earlier prepare may be in force here, whose rollback this peer lacks.
         let state = self.merge.as_ref().and_then(|m| m.state.as_ref());
         let prepared = state.is_some_and(|state| state.commit == commit.commit);
@@ -349,14 +350,14 @@ impl Peer {
         self.region = region;
         ctx.registry.publish(&self.handle, self.published());
         if self.is_leader {
-            ctx.heartbeat(self.region.id);
+            ctx.heartbeat(self.region.id());
         }
     }
 
     /// Fails who wants to write to a source.
     pub(super) fn refuse_while_merging(&self, callback: Callback) -> Option<Callback> {
         if self.is_merging() {
-            callback.fail(region_error::merging(self.region.id));
+            callback.fail(region_error::merging(self.region.id()));
             return None;
         }
         Some(callback)

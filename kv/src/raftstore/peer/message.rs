@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use raft::eraftpb::{Message, MessageType};
 use raft::{INVALID_ID, SnapshotStatus};
+use rutile_proto::ids::{PeerId, StoreId};
 use rutile_proto::metapb;
 use rutile_proto::raft_serverpb::{ExtraMessageType, RaftMessage};
 
@@ -71,10 +72,10 @@ impl Peer {
         if let Some(fault) =
             validate::fault(&message, self.raft.raft.term, self.raft.raft.raft_log.last_index())
         {
-            let region_id = self.region.id;
+            let region_id = self.region.id();
             tracing::warn!(
-                region_id,
-                store_id = from.store_id,
+                %region_id,
+                store_id = %from.store_id(),
                 fault,
                 "a raft message that no peer would send"
             );
@@ -89,7 +90,7 @@ impl Peer {
         }
         self.remember(ctx, from);
         if let Err(error) = self.raft.step(message) {
-            tracing::debug!(region_id = self.region.id, %error, "raft message refused");
+            tracing::debug!(region_id = %self.region.id(), %error, "raft message refused");
         }
     }
 
@@ -99,7 +100,7 @@ impl Peer {
         matches!(message.get_msg_type(), MsgAppend | MsgAppendResponse | MsgHeartbeat | MsgHeartbeatResponse)
             && message.term == self.raft.raft.term
             && (self.is_leader || message.from == self.raft.raft.leader_id)
-            && outer.to_peer.is_some_and(|to| to.id == self.peer.id)
+            && outer.to_peer.is_some_and(|to| to.id() == self.peer.id())
             && outer.region_epoch == self.region.region_epoch
             && !outer.is_tombstone
             && outer.extra_msg.is_none()
@@ -107,12 +108,12 @@ impl Peer {
 
     fn remember(&mut self, ctx: &StoreContext, from: &metapb::Peer) {
         if self.is_leader {
-            match self.heard.iter_mut().find(|(id, _)| *id == from.id) {
+            match self.heard.iter_mut().find(|(id, _)| *id == from.id()) {
                 Some((_, at)) => *at = ctx.clock.now(),
-                None => self.heard.push((from.id, ctx.clock.now())),
+                None => self.heard.push((from.id(), ctx.clock.now())),
             }
         }
-        let known = |peers: &[metapb::Peer]| peers.iter().any(|p| p.id == from.id);
+        let known = |peers: &[metapb::Peer]| peers.iter().any(|p| p.id() == from.id());
         if !known(&self.region.peers) && !known(&self.senders) {
             if self.senders.len() == SENDERS_MAX {
                 self.senders.remove(0);
@@ -122,22 +123,22 @@ impl Peer {
     }
 
     /// A member says how far it has applied the log.
-    pub(crate) fn note_applied(&mut self, peer_id: u64, index: u64) {
+    pub(crate) fn note_applied(&mut self, peer_id: PeerId, index: u64) {
         match self.applied_by.iter_mut().find(|(id, _)| *id == peer_id) {
             Some((_, known)) => *known = index,
             None => {
-                self.applied_by.retain(|(id, _)| self.region.peers.iter().any(|p| p.id == *id));
+                self.applied_by.retain(|(id, _)| self.region.peers.iter().any(|p| p.id() == *id));
                 self.applied_by.push((peer_id, index));
             }
         }
     }
 
-    fn address(&self, peer_id: u64) -> Option<metapb::Peer> {
-        self.region.peers.iter().chain(&self.senders).find(|p| p.id == peer_id).copied()
+    fn address(&self, peer_id: PeerId) -> Option<metapb::Peer> {
+        self.region.peers.iter().chain(&self.senders).find(|p| p.id() == peer_id).copied()
     }
 
     pub(super) fn to_raft_message(&self, message: &Message) -> Option<RaftMessage> {
-        let to_peer = self.address(message.to)?;
+        let to_peer = self.address(PeerId(message.to))?;
         let mut out = wrap(&self.region, self.peer, to_peer, message)?;
         // Zero stands for a store that does not tell.
         out.applied_index = self.handle.applied_index().max(1);
@@ -153,7 +154,7 @@ impl Peer {
         let own = self.region.region_epoch.unwrap_or_default();
         self.is_initialized()
             && epoch.conf_ver < own.conf_ver
-            && self.region.peers.iter().all(|p| p.id != from.id)
+            && self.region.peers.iter().all(|p| p.id() != from.id())
     }
 
     /// Tells a peer that it is no member any more.
@@ -169,11 +170,11 @@ impl Peer {
     }
 
     /// The store of a member is gone: if it was the leader's, this peer's clock must run.
-    pub(crate) fn on_store_unreachable(&mut self, store_id: u64) -> bool {
+    pub(crate) fn on_store_unreachable(&mut self, store_id: StoreId) -> bool {
         let leader = self.raft.raft.leader_id;
         let concerns = self.is_asleep()
             && !self.is_leader
-            && self.region.peers.iter().any(|p| p.id == leader && p.store_id == store_id);
+            && self.region.peers.iter().any(|p| p.id() == PeerId(leader) && p.store_id() == store_id);
         if concerns {
             self.wake();
         }
@@ -181,21 +182,24 @@ impl Peer {
     }
 
     /// A message to a member was lost.
-    pub(crate) fn on_unreachable(&mut self, peer_id: u64) {
+    pub(crate) fn on_unreachable(&mut self, peer_id: PeerId) {
         if self.is_leader {
-            self.raft.report_unreachable(peer_id);
+            self.raft.report_unreachable(peer_id.get());
         }
     }
 
     /// A snapshot has arrived at a member, or not.
-    pub(crate) fn on_snapshot_sent(&mut self, peer_id: u64, arrived: bool) {
+    pub(crate) fn on_snapshot_sent(&mut self, peer_id: PeerId, arrived: bool) {
         let status = if arrived { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
-        self.raft.report_snapshot(peer_id, status);
+        self.raft.report_snapshot(peer_id.get(), status);
     }
 
     /// Asks a member to take over. What it was asked may reach it late: there is no lease until that can no longer be.
     pub(crate) fn transfer_leader(&mut self, ctx: &StoreContext, to: &metapb::Peer) {
-        if !self.is_leader || to.id == self.peer.id || !self.region.peers.iter().any(|p| p.id == to.id) {
+        if !self.is_leader
+            || to.id() == self.peer.id()
+            || !self.region.peers.iter().any(|p| p.id() == to.id())
+        {
             return;
         }
         self.wake();
@@ -213,16 +217,16 @@ impl Peer {
             (log.committed, raft::Storage::first_index(self.raft.store()).unwrap_or(0))
         };
         let mut followers = Followers::default();
-        for peer in self.region.peers.iter().filter(|p| p.id != self.peer.id) {
+        for peer in self.region.peers.iter().filter(|p| p.id() != self.peer.id()) {
             let Some(progress) = self.raft.raft.prs().get(peer.id) else { continue };
             // The log reaches back to what it has, and it has most of it: it is on its way.
             if progress.matched < first.saturating_sub(1) || progress.matched + PENDING_LAG < last {
                 followers.pending.push(*peer);
             }
-            let at = match self.heard.iter().find(|(id, _)| *id == peer.id) {
+            let at = match self.heard.iter().find(|(id, _)| *id == peer.id()) {
                 Some((_, at)) => *at,
                 None => {
-                    self.heard.push((peer.id, now));
+                    self.heard.push((peer.id(), now));
                     now
                 }
             };
@@ -233,7 +237,7 @@ impl Peer {
         let known = std::mem::replace(&mut *self.handle.followers.lock(), followers.clone());
         if known.pending != followers.pending || known.down.len() != followers.down.len() {
             // Somebody waits for a member to catch up, or must replace it.
-            ctx.heartbeat(self.region.id);
+            ctx.heartbeat(self.region.id());
         }
     }
 
@@ -250,9 +254,9 @@ impl Peer {
         let since = *self.leaderless_since.get_or_insert(now);
         if now.saturating_sub(since) >= ctx.config.leaderless_max.0 {
             self.leaderless_since = None;
-            let _ = ctx.pd.send(PdEvent::IsMember { region_id: self.region.id, peer: self.peer });
+            let _ = ctx.pd.send(PdEvent::IsMember { region_id: self.region.id(), peer: self.peer });
             // It does not know regions that were merged; stores that had them do.
-            for to in self.region.peers.iter().filter(|p| p.id != self.peer.id) {
+            for to in self.region.peers.iter().filter(|p| p.id() != self.peer.id()) {
                 self.send_extra(ctx, *to, ExtraMessageType::MsgCheckStalePeer);
             }
         }

@@ -18,6 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raft::{RawNode, StateRole};
+use rutile_proto::ids::{PeerId, RegionId};
 use rutile_proto::{errorpb, metapb};
 
 use self::read::Reads;
@@ -91,9 +92,9 @@ pub(crate) struct Peer {
     /// No vote for so many ticks: it was found on disk at start, and another's lease may rest on what it promised before.
     voteless_ticks: usize,
     /// When members were heard of last; a leader's.
-    heard: Vec<(u64, Duration)>,
+    heard: Vec<(PeerId, Duration)>,
     /// How far members have applied the log, as they said last.
-    applied_by: Vec<(u64, u64)>,
+    applied_by: Vec<(PeerId, u64)>,
     /// No lease before: a member was asked to take over, which may still happen.
     lease_after: Option<Duration>,
     leaderless_since: Option<Duration>,
@@ -108,7 +109,7 @@ pub(crate) struct Peer {
     /// Committed prepares of a merge whose outcome has not come back from the apply thread.
     prepares: usize,
     /// The region whose merge into this one is proposed, with the index of its prepare, and in which term.
-    merging_source: Option<(u64, u64, u64)>,
+    merging_source: Option<(RegionId, u64, u64)>,
     /// Its log cannot be applied here.
     needs_snapshot: bool,
     /// The term in which it asked for one last.
@@ -117,8 +118,8 @@ pub(crate) struct Peer {
 
 impl Peer {
     /// A peer that another store sent a message to, and that has nothing yet.
-    pub(crate) fn uninitialized(ctx: &StoreContext, region_id: u64, peer: metapb::Peer) -> Result<Self> {
-        let region = Arc::new(metapb::Region { id: region_id, ..Default::default() });
+    pub(crate) fn uninitialized(ctx: &StoreContext, region_id: RegionId, peer: metapb::Peer) -> Result<Self> {
+        let region = Arc::new(metapb::Region { id: region_id.get(), ..Default::default() });
         let storage = PeerStorage::uninitialized(ctx.engine.clone(), ctx.raft_log.clone(), region_id)?;
         Self::build(ctx, region, peer, storage, 0, None)
     }
@@ -128,7 +129,8 @@ impl Peer {
         let Some(peer) = ctx.own_peer(&region).copied() else {
             return Err(Error::Corruption(format!(
                 "region {} has no peer on store {}",
-                region.id, ctx.store_id
+                region.id(),
+                ctx.store_id
             )));
         };
         let storage = PeerStorage::load(ctx.engine.clone(), ctx.raft_log.clone(), &region, applied)?;
@@ -147,7 +149,7 @@ impl Peer {
             Error::Corruption(format!(
                 "{}: term of entry {applied} of region {}: {e}",
                 ctx.raft_log.dir().display(),
-                region.id
+                region.id()
             ))
         })?;
         let handle = handle.unwrap_or_else(|| {
@@ -188,7 +190,7 @@ impl Peer {
             settling: None,
             applying: None,
             voteless_ticks: 0,
-            luck: Luck::new(ctx.seed ^ peer.id),
+            luck: Luck::new(ctx.seed ^ peer.id().get()),
             heard: Vec::new(),
             applied_by: Vec::new(),
             lease_after: None,
@@ -222,12 +224,12 @@ impl Peer {
             handle: Arc::clone(&self.handle),
             merging: self.is_merging(),
         };
-        let _ = ctx.applier_of(self.region.id).send(register);
+        let _ = ctx.applier_of(self.region.id()).send(register);
         ctx.registry.insert(Arc::clone(&self.handle));
     }
 
-    pub(crate) fn id(&self) -> u64 {
-        self.peer.id
+    pub(crate) fn id(&self) -> PeerId {
+        self.peer.id()
     }
 
     /// Whether nobody else votes.
@@ -269,7 +271,7 @@ impl Peer {
             return;
         }
         if let Err(error) = self.raft.campaign() {
-            tracing::warn!(region_id = self.region.id, %error, "cannot campaign");
+            tracing::warn!(region_id = %self.region.id(), %error, "cannot campaign");
         }
     }
 
@@ -295,7 +297,7 @@ impl Peer {
         for proposal in std::mem::take(&mut self.proposals) {
             proposal.callback.fail(outcome.clone());
         }
-        self.reads.fail_all(&region_error::region_not_found(self.region.id));
+        self.reads.fail_all(&region_error::region_not_found(self.region.id()));
     }
 
     /// Takes note of what is applied. Returns whether it should be looked at again soon.
@@ -336,13 +338,13 @@ impl Peer {
     }
 
     fn published(&self) -> Published {
-        let leader_id = self.raft.raft.leader_id;
+        let leader_id = PeerId(self.raft.raft.leader_id);
         Published {
             region: Arc::clone(&self.region),
             term: self.raft.raft.term,
             is_leader: self.is_leader,
             merging: self.is_merging(),
-            leader: self.region.peers.iter().find(|p| p.id == leader_id).copied(),
+            leader: self.region.peers.iter().find(|p| p.id() == leader_id).copied(),
         }
     }
 
@@ -363,7 +365,7 @@ impl Peer {
                     ctx.registry.lease_forever(&self.handle);
                 }
                 ctx.tell_then(&RegionEvent::BecameLeader { region, term }, publish);
-                ctx.heartbeat(self.region.id);
+                ctx.heartbeat(self.region.id());
             }
             (true, false) => {
                 self.raft.skip_bcast_commit(true);

@@ -13,7 +13,7 @@ impl Peer {
     pub(crate) fn propose(&mut self, ctx: &StoreContext, term: u64, data: Vec<u8>, callback: Callback) {
         if !self.is_leader {
             let leader = self.published().leader;
-            callback.fail(region_error::not_leader(self.region.id, leader));
+            callback.fail(region_error::not_leader(self.region.id(), leader));
             return;
         }
         if term != self.raft.raft.term {
@@ -24,14 +24,14 @@ impl Peer {
         let Some(callback) = self.refuse_while_merging(callback) else { return };
         let size = data.len() as u64;
         if size > ctx.config.entry_size_max.bytes() {
-            callback.fail(region_error::raft_entry_too_large(self.region.id, size));
+            callback.fail(region_error::raft_entry_too_large(self.region.id(), size));
             return;
         }
         self.wake();
         if let Err(error) = self.raft.propose(Vec::new(), data) {
             // During a leadership transfer, or when too much is uncommitted. The entry is not in the log.
-            tracing::debug!(region_id = self.region.id, %error, "proposal dropped");
-            callback.fail(region_error::not_leader(self.region.id, None));
+            tracing::debug!(region_id = %self.region.id(), %error, "proposal dropped");
+            callback.fail(region_error::not_leader(self.region.id(), None));
             return;
         }
         metrics::PROPOSALS.inc();

@@ -87,11 +87,11 @@ impl Peer {
     /// Confirms the leadership (as a follower: asks the leader to) and calls back when the peer may be read.
     pub(crate) fn read_index(&mut self, at: Duration, callback: ReadCallback) {
         if self.is_merging() {
-            callback(Err(region_error::merging(self.region.id)));
+            callback(Err(region_error::merging(self.region.id())));
             return;
         }
         if !self.is_leader && self.raft.raft.leader_id == raft::INVALID_ID {
-            callback(Err(region_error::not_leader(self.region.id, None)));
+            callback(Err(region_error::not_leader(self.region.id(), None)));
             return;
         }
         self.wake();
@@ -173,7 +173,7 @@ impl Peer {
         let rounds = reads.rounds.into_iter().flat_map(|r| r.callbacks);
         let all = reads.queued.into_iter().map(|(_, c)| c).chain(rounds);
         for callback in all {
-            callback(Err(region_error::not_leader(self.region.id, self.published().leader)));
+            callback(Err(region_error::not_leader(self.region.id(), self.published().leader)));
         }
         self.reads.confirmed = reads.confirmed;
     }

@@ -3,6 +3,7 @@
 
 use raft::Ready;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
+use rutile_proto::ids::{PeerId, RegionId};
 
 use super::{APPEND_SIZE_BYTES_MAX, Peer};
 use crate::engine::{RaftLogBatch, Result};
@@ -14,7 +15,7 @@ use crate::raftstore::messages::SnapshotTask;
 
 /// What remains to be done for a peer after the round's write.
 pub(crate) struct PendingReady {
-    pub(crate) region_id: u64,
+    pub(crate) region_id: RegionId,
     ready: Ready,
     snapshot: Option<SnapshotTask>,
     /// It leads, and followers are to answer to its new entries.
@@ -30,7 +31,7 @@ impl PendingReady {
 
 /// A round of a peer that has gone on, until it is on disk.
 pub(crate) struct Unwritten {
-    pub(crate) region_id: u64,
+    pub(crate) region_id: RegionId,
     number: u64,
     /// They promise that it is.
     messages: Vec<Message>,
@@ -70,20 +71,20 @@ impl Peer {
         }
         let entries = ready.take_entries();
         let replicates = self.is_leader && !entries.is_empty() && !self.is_only_voter();
-        batch.append(self.region.id, &entries)?;
+        batch.append(self.region.id(), &entries)?;
         self.raft.mut_store().append(entries);
         if let Some(state) = ready.hs() {
-            batch.put_hard_state(self.region.id, state)?;
+            batch.put_hard_state(self.region.id(), state)?;
             let state = state.clone();
             self.raft.mut_store().set_hard_state(state);
         }
         let sync = ready.must_sync();
-        Ok(Some((PendingReady { region_id: self.region.id, ready, snapshot, replicates }, sync)))
+        Ok(Some((PendingReady { region_id: self.region.id(), ready, snapshot, replicates }, sync)))
     }
 
     /// Goes on while the round is being written.
     pub(crate) fn go_on(&mut self, ctx: &StoreContext, pending: PendingReady) -> Unwritten {
-        assert!(pending.is_plain(), "region {} takes a snapshot while its log is written", self.region.id);
+        assert!(pending.is_plain(), "region {} takes a snapshot while its log is written", self.region.id());
         let mut ready = pending.ready;
         let (number, messages, read_states) =
             (ready.number(), ready.take_persisted_messages(), ready.take_read_states());
@@ -91,7 +92,7 @@ impl Peer {
         if !read_states.is_empty() {
             self.on_read_states(ctx, read_states);
         }
-        Unwritten { region_id: self.region.id, number, messages }
+        Unwritten { region_id: self.region.id(), number, messages }
     }
 
     /// That round is on disk.
@@ -129,7 +130,7 @@ impl Peer {
         assert!(
             first.index == self.handed_to_apply + 1,
             "region {} commits entry {} after {}",
-            self.region.id,
+            self.region.id(),
             first.index,
             self.handed_to_apply
         );
@@ -147,8 +148,8 @@ impl Peer {
         edge!("raftstore::apply::before_send");
         let queued = Some(ctx.backlog.add(&entries));
         let at = std::time::Instant::now();
-        let task = ApplyTask { region_id: self.region.id, entries, callbacks, at, queued };
-        let _ = ctx.applier_of(self.region.id).send(ApplyMsg::Apply(task));
+        let task = ApplyTask { region_id: self.region.id(), entries, callbacks, at, queued };
+        let _ = ctx.applier_of(self.region.id()).send(ApplyMsg::Apply(task));
     }
 
     fn send(&mut self, ctx: &StoreContext, messages: Vec<Message>) {
@@ -159,7 +160,7 @@ impl Peer {
             metrics::RAFT_MESSAGES_SENT.inc();
             if kind != MessageType::MsgSnapshot {
                 ctx.transport.send(message);
-            } else if let Some(source) = self.raft.mut_store().take_snapshot(to) {
+            } else if let Some(source) = self.raft.mut_store().take_snapshot(PeerId(to)) {
                 ctx.transport.send_snapshot(message, source);
             }
         }

@@ -41,14 +41,14 @@ impl Peer {
     pub(crate) fn step_snapshot(&mut self, ctx: &StoreContext, from: &metapb::Peer, message: Message) {
         let id @ (index, term) = index_and_term(&message);
         let data = RaftSnapshotData::decode(&message.get_snapshot().data[..]).unwrap_or_default();
-        let region_id = self.region.id;
+        let region_id = self.region.id();
         let files = SnapshotFiles::new(&ctx.engine, region_id, index, term);
-        let Some(region) = data.region.as_ref().filter(|r| r.id == region_id) else { return };
+        let Some(region) = data.region.as_ref().filter(|r| r.id() == region_id) else { return };
         let raft = &self.raft.raft;
         if validate::fault(&message, raft.term, raft.raft_log.last_index()).is_some()
             || files.of(&data).is_err()
         {
-            tracing::debug!(region_id, store_id = from.store_id, index, "a snapshot that is of no use");
+            tracing::debug!(%region_id, store_id = %from.store_id(), index, "a snapshot that is of no use");
             return;
         }
         let under_way = self.snapshot_under_way();
@@ -57,7 +57,7 @@ impl Peer {
             return;
         }
         if under_way.is_some() || !ctx.registry.reserve(region_id, &region.start_key, &region.end_key) {
-            tracing::debug!(region_id, index, ?under_way, "the range of a snapshot is not free");
+            tracing::debug!(%region_id, index, ?under_way, "the range of a snapshot is not free");
             self.free_range(ctx, region);
             files.remove();
             return;
@@ -81,9 +81,9 @@ impl Peer {
         let settled = self.needs_snapshot || self.handle.applied_index() == self.handed_to_apply;
         let version = region.region_epoch.unwrap_or_default().version;
         for (merged_id, merged) in ctx.registry.merged_in(&region.start_key, &region.end_key) {
-            let is_target = merged.target.id == region.id;
+            let is_target = merged.target.id() == region.id();
             if version >= merged.version()
-                && if is_target { settled } else { ctx.state_of(merged.target.id).is_none() }
+                && if is_target { settled } else { ctx.state_of(merged.target.id()).is_none() }
             {
                 let _ = ctx.store_of(merged_id).send(StoreMsg::EndMerged { region_id: merged_id });
             }
@@ -97,15 +97,15 @@ impl Peer {
         self.step(ctx, from, message);
         let taken = self.raft.snap().is_some_and(|s| s.get_metadata().index == index);
         if !taken {
-            ctx.registry.unreserve(self.region.id);
-            SnapshotFiles::new(&ctx.engine, self.region.id, index, term).remove();
+            ctx.registry.unreserve(self.region.id());
+            SnapshotFiles::new(&ctx.engine, self.region.id(), index, term).remove();
         }
     }
 
     /// As the leader: whether a member has entries before it that it may be unable to apply.
     pub(super) fn may_need_snapshot(&self, member: &metapb::Peer) -> bool {
-        let applied = match self.applied_by.iter().find(|(id, _)| *id == member.id) {
-            _ if member.id == self.peer.id => self.handle.applied_index(),
+        let applied = match self.applied_by.iter().find(|(id, _)| *id == member.id()) {
+            _ if member.id() == self.peer.id() => self.handle.applied_index(),
             // All have applied everything before they fall asleep.
             _ if self.is_asleep() => return false,
             // Stores of release 0.1 do not tell.
@@ -158,14 +158,14 @@ impl Peer {
             }
             self.acknowledge_again();
             if let Err(error) = self.raft.request_snapshot() {
-                tracing::debug!(region_id = self.region.id, %error, "no snapshot could be asked for");
+                tracing::debug!(region_id = %self.region.id(), %error, "no snapshot could be asked for");
             }
             return;
         }
         let raft = &self.raft.raft;
         let last = raft.raft_log.last_index();
         let can_lead = |p: &&metapb::Peer| {
-            p.id != self.peer.id
+            p.id() != self.peer.id()
                 && p.role() == PeerRole::Voter
                 && raft.prs().get(p.id).is_some_and(|progress| progress.matched == last)
         };
@@ -189,7 +189,7 @@ impl Peer {
         if index == 0 {
             return Ok(None);
         }
-        let region_id = self.region.id;
+        let region_id = self.region.id();
         let data = RaftSnapshotData::decode(&ready.snapshot().data[..])
             .map_err(|e| Error::Corruption(format!("a snapshot of region {region_id}: {e}")))?;
         let truncated = RaftTruncatedState { index, term };
@@ -198,7 +198,7 @@ impl Peer {
         batch.put_hard_state(region_id, &self.raft.raft.hard_state())?;
         batch.put_applying(region_id, &data)?;
         self.raft.mut_store().restore(truncated);
-        tracing::info!(region_id, store_id = ctx.store_id, index, "applying a snapshot");
+        tracing::info!(%region_id, store_id = %ctx.store_id, index, "applying a snapshot");
         Ok(Some(SnapshotTask { region_id, data, index, term, old: None }))
     }
 
@@ -210,12 +210,12 @@ impl Peer {
             // The old range stays ours until it is cleared.
             let old = Arc::clone(&self.region);
             ctx.registry.remove(&self.handle);
-            ctx.registry.reserve(old.id, &old.start_key, &old.end_key);
+            ctx.registry.reserve(old.id(), &old.start_key, &old.end_key);
         }
         self.members_at.clear();
         self.forget_merge(ctx);
         self.fail_proposals_before(task.index, task.term);
-        let _ = ctx.applier_of(self.region.id).send(ApplyMsg::Snapshot(task));
+        let _ = ctx.applier_of(self.region.id()).send(ApplyMsg::Snapshot(task));
     }
 
     /// The data is in the engine: the peer goes on from there.
@@ -224,14 +224,14 @@ impl Peer {
         let Some(peer) = ctx.own_peer(&region).copied() else { return };
         self.peer = peer;
         self.region = Arc::clone(&region);
-        self.senders.retain(|s| region.peers.iter().all(|p| p.id != s.id));
+        self.senders.retain(|s| region.peers.iter().all(|p| p.id() != s.id()));
         self.handle = Arc::new(RegionHandle::new(Arc::clone(&region), peer, (index, term)));
         self.handed_to_apply = index;
         self.raft.advance_apply_to(index);
-        ctx.registry.unreserve(region.id);
+        ctx.registry.unreserve(region.id());
         self.register(ctx);
         ctx.registry.publish(&self.handle, self.published());
-        SnapshotFiles::new(&ctx.engine, region.id, index, term).remove();
+        SnapshotFiles::new(&ctx.engine, region.id(), index, term).remove();
         ctx.tell_then(&RegionEvent::MembersChanged { region }, || ());
         self.hand_to_apply(ctx, committed);
     }

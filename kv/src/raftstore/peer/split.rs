@@ -13,10 +13,10 @@ impl Peer {
     /// Takes over the original region's new range and epoch, and publishes them. A snapshot that is on its way in says it, too.
     pub(crate) fn on_split(&mut self, ctx: &StoreContext, region: Arc<metapb::Region>) {
         assert!(
-            region.id == self.region.id,
+            region.id() == self.region.id(),
             "the split of region {} reached region {}",
-            region.id,
-            self.region.id
+            region.id(),
+            self.region.id()
         );
         self.end_split();
         if self.is_applying() {
@@ -27,7 +27,7 @@ impl Peer {
         // The pieces are about equal; the next check measures them.
         let size = self.handle.approximate_size.load(std::sync::atomic::Ordering::Relaxed);
         self.handle.approximate_size.store(size / 2, std::sync::atomic::Ordering::Relaxed);
-        ctx.heartbeat(self.region.id);
+        ctx.heartbeat(self.region.id());
     }
 
     /// This thread has heard what became of a split.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use raft::eraftpb::HardState;
 use raft::{INVALID_ID, StateRole};
+use rutile_proto::ids::{PeerId, StoreId};
 use rutile_proto::metapb;
 use rutile_proto::raft_serverpb::RaftTruncatedState;
 
@@ -20,8 +21,8 @@ use crate::raftstore::storage::peer_storage::{LogEnd, PeerStorage};
 pub(crate) struct Resting {
     handle: Arc<RegionHandle>,
     term: u64,
-    vote: u64,
-    leader_id: u64,
+    vote: PeerId,
+    leader_id: PeerId,
     last_index: u64,
     last_term: u64,
     truncated: RaftTruncatedState,
@@ -32,9 +33,9 @@ pub(crate) struct Resting {
 
 impl Resting {
     /// Whether it follows a leader on this store, which it must not wait for in its sleep when the store is gone.
-    pub(crate) fn follows(&self, store_id: u64) -> bool {
+    pub(crate) fn follows(&self, store_id: StoreId) -> bool {
         let region = Arc::clone(&self.handle.published().region);
-        let leads_there = |p: &metapb::Peer| p.id == self.leader_id && p.store_id == store_id;
+        let leads_there = |p: &metapb::Peer| p.id() == self.leader_id && p.store_id() == store_id;
         self.handle.peer_id() != self.leader_id && region.peers.iter().any(leads_there)
     }
 }
@@ -67,8 +68,8 @@ impl Peer {
         quiet.then(|| Resting {
             handle: Arc::clone(&self.handle),
             term: raft.term,
-            vote: raft.vote,
-            leader_id: raft.leader_id,
+            vote: PeerId(raft.vote),
+            leader_id: PeerId(raft.leader_id),
             last_index: raft.raft_log.last_index(),
             last_term: raft.raft_log.last_term(),
             truncated: *self.raft.store().truncated(),
@@ -89,11 +90,16 @@ impl Peer {
         let Some(peer) = ctx.own_peer(&region).copied() else {
             return Err(Error::Corruption(format!(
                 "region {} has no peer on store {}",
-                region.id, ctx.store_id
+                region.id(),
+                ctx.store_id
             )));
         };
-        let hard_state =
-            HardState { term: resting.term, vote: resting.vote, commit: *last_index, ..Default::default() };
+        let hard_state = HardState {
+            term: resting.term,
+            vote: resting.vote.get(),
+            commit: *last_index,
+            ..Default::default()
+        };
         let end = LogEnd { truncated: resting.truncated, last_index: *last_index, last_term: *last_term };
         let storage =
             PeerStorage::resume(ctx.engine.clone(), ctx.raft_log.clone(), &region, hard_state, &end);
@@ -107,8 +113,8 @@ impl Peer {
     /// Raft begins as a follower that knows nobody; nothing of the term is lost, so it goes on as what it was.
     fn resume_role(&mut self, resting: &Resting) {
         let raft = &mut self.raft.raft;
-        raft.become_follower(resting.term, resting.leader_id);
-        if resting.leader_id == self.peer.id {
+        raft.become_follower(resting.term, resting.leader_id.get());
+        if resting.leader_id == self.peer.id() {
             raft.state = StateRole::Leader;
             for (_, progress) in raft.mut_prs().iter_mut() {
                 progress.matched = resting.last_index;
@@ -122,9 +128,9 @@ impl Peer {
         if self.raft.has_ready() {
             let ready = self.raft.ready();
             let nothing = ready.entries().is_empty() && ready.hs().is_none() && ready.messages().is_empty();
-            assert!(nothing, "region {} wakes up with something to do", self.region.id);
+            assert!(nothing, "region {} wakes up with something to do", self.region.id());
             let light = self.raft.advance_append(ready);
-            assert!(light.committed_entries().is_empty(), "region {} applies in its sleep", self.region.id);
+            assert!(light.committed_entries().is_empty(), "region {} applies in its sleep", self.region.id());
         }
     }
 }

@@ -5,6 +5,7 @@ pub(crate) mod dirty_keys;
 pub(crate) mod snapshot;
 
 use raft::eraftpb::ConfState;
+use rutile_proto::ids::StoreId;
 use rutile_proto::{kvrpcpb, metapb};
 
 /// The raft library's view of a region's members.
@@ -34,11 +35,11 @@ pub(crate) fn conf_state(region: &metapb::Region) -> ConfState {
 }
 
 /// For requests that no client made.
-pub(crate) fn leader_context(region: &metapb::Region, store_id: u64) -> kvrpcpb::Context {
+pub(crate) fn leader_context(region: &metapb::Region, store_id: StoreId) -> kvrpcpb::Context {
     kvrpcpb::Context {
         region_id: region.id,
         region_epoch: region.region_epoch,
-        peer: region.peers.iter().find(|p| p.store_id == store_id).copied(),
+        peer: region.peers.iter().find(|p| p.store_id() == store_id).copied(),
         ..Default::default()
     }
 }

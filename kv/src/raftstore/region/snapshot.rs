@@ -97,7 +97,7 @@ impl RegionSnapshot {
 
     /// The index of the last command that this view has the effects of. As long as it stays, so do all records of the region.
     pub fn applied_index(&self) -> Result<u64> {
-        let stored = self.snapshot.get(Cf::Raft, &keys::apply_state(self.region.id))?;
+        let stored = self.snapshot.get(Cf::Raft, &keys::apply_state(self.region.id()))?;
         let state = stored.and_then(|bytes| RaftApplyState::decode(bytes).ok());
         Ok(state.map_or(0, |state| state.applied_index))
     }
@@ -110,7 +110,7 @@ impl RegionSnapshot {
 
     /// The value of a key, which must belong to the region (check with [`RegionSnapshot::contains`] where it comes from a client).
     pub fn get(&self, cf: Cf, pd_key: &[u8]) -> Result<Option<Bytes>> {
-        assert!(self.contains(pd_key), "read of a key outside region {}", self.region.id);
+        assert!(self.contains(pd_key), "read of a key outside region {}", self.region.id());
         with_data_key(pd_key, |data_key| self.snapshot.get(cf, data_key))
     }
 

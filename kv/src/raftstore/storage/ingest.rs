@@ -9,6 +9,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use rutile_proto::ids::RegionId;
 use rutile_proto::import_sstpb::SstMeta;
 use rutile_proto::key;
 
@@ -20,7 +21,7 @@ pub(crate) fn file_of(engine: &Engine, meta: &SstMeta) -> Option<(Cf, PathBuf)> 
     if meta.uuid.is_empty() || meta.uuid.len() > 64 {
         return None;
     }
-    Some((cf, dir(engine).join(format!("{}-{}.{}.sst", meta.region_id, hex(&meta.uuid), cf.name()))))
+    Some((cf, dir(engine).join(format!("{}-{}.{}.sst", meta.region_id(), hex(&meta.uuid), cf.name()))))
 }
 
 pub(crate) fn dir(engine: &Engine) -> PathBuf {
@@ -33,7 +34,7 @@ fn hex(bytes: &[u8]) -> String {
 
 /// Files that were taken in, and by which entry of which region's log.
 pub(crate) struct Ingested {
-    pub(crate) region_id: u64,
+    pub(crate) region_id: RegionId,
     pub(crate) index: u64,
     pub(crate) files: Vec<(Cf, PathBuf)>,
 }

@@ -7,6 +7,7 @@ use std::collections::VecDeque;
 use parking_lot::Mutex;
 use raft::eraftpb::{ConfState, Entry, HardState, Snapshot};
 use raft::{Error, GetEntriesContext, RaftState, Result, Storage, StorageError};
+use rutile_proto::ids::{PeerId, RegionId};
 use rutile_proto::metapb;
 use rutile_proto::raft_serverpb::RaftTruncatedState;
 
@@ -31,7 +32,7 @@ pub(crate) struct LogEnd {
 
 /// One region's log.
 pub(crate) struct PeerStorage {
-    region_id: u64,
+    region_id: RegionId,
     engine: Engine,
     log: RaftLog,
     hard_state: HardState,
@@ -42,12 +43,12 @@ pub(crate) struct PeerStorage {
     /// The newest entries, contiguous up to `last_index`; at least all that are not applied.
     cache: VecDeque<Entry>,
     /// Snapshots that raft was told of and that are not sent yet, by the peer that needs them.
-    snapshots: Mutex<Vec<(u64, SnapshotSource)>>,
+    snapshots: Mutex<Vec<(PeerId, SnapshotSource)>>,
 }
 
 impl PeerStorage {
     /// Of a peer that knows nothing yet but perhaps how it voted: its region comes with a snapshot.
-    pub(crate) fn uninitialized(engine: Engine, log: RaftLog, region_id: u64) -> engine::Result<Self> {
+    pub(crate) fn uninitialized(engine: Engine, log: RaftLog, region_id: RegionId) -> engine::Result<Self> {
         let hard_state = log.hard_state(region_id)?.unwrap_or_default();
         Ok(Self {
             region_id,
@@ -70,7 +71,7 @@ impl PeerStorage {
         region: &metapb::Region,
         applied_index: u64,
     ) -> engine::Result<Self> {
-        let region_id = region.id;
+        let region_id = region.id();
         let initial = RaftTruncatedState { index: INIT_LOG_INDEX, term: INIT_LOG_TERM };
         let truncated = log.truncated(region_id)?.unwrap_or(initial);
         let mut hard_state = log.hard_state(region_id)?.unwrap_or_else(|| HardState {
@@ -115,7 +116,7 @@ impl PeerStorage {
         end: &LogEnd,
     ) -> Self {
         Self {
-            region_id: region.id,
+            region_id: region.id(),
             engine,
             log,
             hard_state,
@@ -149,7 +150,7 @@ impl PeerStorage {
     }
 
     /// The snapshot that raft was told of last for a peer.
-    pub(crate) fn take_snapshot(&mut self, peer_id: u64) -> Option<SnapshotSource> {
+    pub(crate) fn take_snapshot(&mut self, peer_id: PeerId) -> Option<SnapshotSource> {
         let mut snapshots = self.snapshots.lock();
         let at = snapshots.iter().position(|(to, _)| *to == peer_id)?;
         Some(snapshots.swap_remove(at).1)
@@ -303,8 +304,8 @@ impl Storage for PeerStorage {
         match taken {
             Some((source, snapshot)) if snapshot.get_metadata().index >= request_index => {
                 let mut snapshots = self.snapshots.lock();
-                snapshots.retain(|(peer_id, _)| *peer_id != to);
-                snapshots.push((to, source));
+                snapshots.retain(|(peer_id, _)| *peer_id != PeerId(to));
+                snapshots.push((PeerId(to), source));
                 Ok(snapshot)
             }
             _ => Err(Error::Store(StorageError::SnapshotTemporarilyUnavailable)),

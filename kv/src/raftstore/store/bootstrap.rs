@@ -1,6 +1,7 @@
 //! The identity of a store, and the first region of a cluster.
 
 use prost::Message as _;
+use rutile_proto::ids::RegionId;
 use rutile_proto::raft_serverpb::{PeerState, RaftApplyState, RegionLocalState, StoreIdent};
 use rutile_proto::{key, metapb};
 
@@ -72,7 +73,7 @@ pub async fn identify(engine: &Engine, log: &RaftLog, pd: &dyn PdClient) -> Resu
         let mark = engine.get(Cf::Raft, keys::STORE_MARK)?.and_then(|m| StoreIdent::decode(m).ok());
         // Stores of two clusters may well have the same id.
         if let Some(mark) = mark.filter(|mark| *mark != ident) {
-            let name = |store: &StoreIdent| format!("{} of cluster {}", store.store_id, store.cluster_id);
+            let name = |store: &StoreIdent| format!("{} of cluster {}", store.store_id(), store.cluster_id);
             return Err(Error::Mixed { dir: dir(), logs: name(&ident), data: name(&mark) });
         }
         return Ok(ident);
@@ -125,9 +126,9 @@ pub async fn bootstrap(engine: &Engine, pd: &dyn PdClient, store: &metapb::Store
         Ok(()) => Ok(()),
         Err(pd_client::Error::AlreadyBootstrapped) => {
             // By another store, or by us just before the answer was lost.
-            let ours = pd.get_region_by_id(region.id).await?.is_some_and(|(r, _)| r.peers == region.peers);
+            let ours = pd.get_region_by_id(region.id()).await?.is_some_and(|(r, _)| r.peers == region.peers);
             if !ours {
-                clear_first_region(engine, region.id)?;
+                clear_first_region(engine, region.id())?;
             }
             Ok(())
         }
@@ -139,7 +140,7 @@ pub async fn bootstrap(engine: &Engine, pd: &dyn PdClient, store: &metapb::Store
 fn prepared(engine: &Engine) -> Result<Option<metapb::Region>, Error> {
     let Some(id) = engine.get(Cf::Raft, keys::FIRST_REGION)? else { return Ok(None) };
     let Ok(id) = id[..].try_into().map(u64::from_be_bytes) else { return Ok(None) };
-    let state = engine.get(Cf::Raft, &keys::region_state(id))?;
+    let state = engine.get(Cf::Raft, &keys::region_state(RegionId(id)))?;
     Ok(state.and_then(|s| RegionLocalState::decode(s).ok()).and_then(|s| s.region))
 }
 
@@ -150,16 +151,16 @@ pub(crate) fn write_first_region(engine: &Engine, region: &metapb::Region) -> Re
         region: Some(region.clone()),
         ..Default::default()
     };
-    batch.put(Cf::Raft, &keys::region_state(region.id), &state.encode_to_vec());
+    batch.put(Cf::Raft, &keys::region_state(region.id()), &state.encode_to_vec());
     let applied =
         RaftApplyState { applied_index: INIT_LOG_INDEX, commit_term: INIT_LOG_TERM, ..Default::default() };
-    batch.put(Cf::Raft, &keys::apply_state(region.id), &applied.encode_to_vec());
+    batch.put(Cf::Raft, &keys::apply_state(region.id()), &applied.encode_to_vec());
     batch.put(Cf::Raft, keys::FIRST_REGION, &region.id.to_be_bytes());
     engine.write(batch)?;
     Ok(engine.flush()?)
 }
 
-fn clear_first_region(engine: &Engine, region_id: u64) -> Result<(), Error> {
+fn clear_first_region(engine: &Engine, region_id: RegionId) -> Result<(), Error> {
     let mut batch = engine.batch();
     batch.delete(Cf::Raft, &keys::region_state(region_id));
     batch.delete(Cf::Raft, &keys::apply_state(region_id));
@@ -180,7 +181,7 @@ pub async fn split_keyspace(store: &RaftStore) {
         let ctx = store.context_of(&region);
         if let Err(error) = store.split(&ctx, bounds).await {
             tracing::warn!(
-                region_id = region.id,
+                region_id = %region.id(),
                 ?error,
                 "cannot split at the bounds of the keyspace DEFAULT yet"
             );

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use prost::Message as _;
+use rutile_proto::ids::RegionId;
 use rutile_proto::metapb;
 use rutile_proto::raft_serverpb::{MergeState, PeerState, RaftApplyState, RegionLocalState};
 
@@ -29,20 +30,20 @@ pub(super) fn load_peers(ctx: &StoreContext) -> Result<Vec<Peer>> {
     let mut peers = Vec::new();
     for State { region, kind, applied, merge } in states(ctx)?.into_values() {
         match applied {
-            _ if kind == PeerState::Tombstone => remove_log(ctx, region.id)?,
+            _ if kind == PeerState::Tombstone => remove_log(ctx, region.id())?,
             _ if ctx.own_peer(&region).is_none() => finish_removal(ctx, region)?,
             Some(applied) => {
                 let mut peer = Peer::load(ctx, Arc::new(region), applied)?;
                 merge.filter(|_| kind == PeerState::Merging).into_iter().for_each(|m| peer.set_merging(m));
                 peers.push(peer);
             }
-            None => return Err(corrupt(ctx, region.id, "the (missing) apply state")),
+            None => return Err(corrupt(ctx, region.id(), "the (missing) apply state")),
         }
     }
     Ok(peers)
 }
 
-fn corrupt(ctx: &StoreContext, region_id: u64, what: &str) -> Error {
+fn corrupt(ctx: &StoreContext, region_id: RegionId, what: &str) -> Error {
     let dir = ctx.engine.dir().display();
     Error::Corruption(format!("{dir}: {what} of region {region_id} cannot be decoded"))
 }
@@ -55,7 +56,7 @@ struct State {
 }
 
 /// The regions in the engine, with the index up to which they are applied.
-fn states(ctx: &StoreContext) -> Result<BTreeMap<u64, State>> {
+fn states(ctx: &StoreContext) -> Result<BTreeMap<RegionId, State>> {
     let snapshot = Arc::new(ctx.engine.snapshot());
     let options = IterOptions {
         lower: keys::REGIONS_MIN.to_vec(),
@@ -77,7 +78,7 @@ fn states(ctx: &StoreContext) -> Result<BTreeMap<u64, State>> {
                 }
                 None => None,
             };
-            let region = metapb::Region { id, ..region };
+            let region = metapb::Region { id: id.get(), ..region };
             states.insert(id, State { region, kind, applied, merge: state.merge_state });
         }
         valid = iter.next()?;
@@ -107,7 +108,7 @@ fn finish_snapshot(ctx: &StoreContext, mut task: SnapshotTask) -> Result<()> {
         old.kind == PeerState::Normal && old.applied.is_some_and(|applied| applied >= task.index)
     });
     if !complete {
-        tracing::info!(region_id, store_id = ctx.store_id, "goes on applying a snapshot");
+        tracing::info!(%region_id, store_id = %ctx.store_id, "goes on applying a snapshot");
         task.old = old.filter(|old| old.kind != PeerState::Tombstone).map(|old| old.region);
         apply_snapshot(&ctx.engine, &task)?;
     }
@@ -118,15 +119,15 @@ fn finish_snapshot(ctx: &StoreContext, mut task: SnapshotTask) -> Result<()> {
 
 /// A crash came between the entry that removed this store's peer and its tombstone.
 fn finish_removal(ctx: &StoreContext, region: metapb::Region) -> Result<()> {
-    let region_id = region.id;
-    tracing::info!(region_id, store_id = ctx.store_id, "goes on removing a peer");
+    let region_id = region.id();
+    tracing::info!(%region_id, store_id = %ctx.store_id, "goes on removing a peer");
     let old = Some(region.clone());
     clear(&ctx.engine, &ClearTask { region_id, tombstone: region, target: None, keep_data: false, old })?;
     remove_log(ctx, region_id)
 }
 
 /// A crash came between the tombstone of a removed peer and the end of its log.
-fn remove_log(ctx: &StoreContext, region_id: u64) -> Result<()> {
+fn remove_log(ctx: &StoreContext, region_id: RegionId) -> Result<()> {
     if ctx.raft_log.hard_state(region_id)?.is_none() {
         return Ok(());
     }

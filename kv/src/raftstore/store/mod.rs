@@ -13,6 +13,7 @@ use bytes::Bytes;
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use parking_lot::{Mutex, RwLock};
 use raft::eraftpb::ConfChangeType;
+use rutile_proto::ids::{RegionId, StoreId};
 use rutile_proto::import_sstpb::SstMeta;
 use rutile_proto::raft_serverpb::{IngestCommand, RaftMessage};
 use rutile_proto::{key, kvrpcpb, metapb};
@@ -46,7 +47,7 @@ const BYTES_PER_PERMIT: usize = 8 << 10;
 /// What a store's replication is made of.
 pub struct StoreOptions {
     /// This store.
-    pub store_id: u64,
+    pub store_id: StoreId,
     /// Raft's part of the configuration.
     pub config: RaftConfig,
     /// Where data is.
@@ -67,7 +68,7 @@ pub(crate) struct Machines {
     pub(crate) appliers: Vec<Applier>,
     pub(crate) region_worker: RegionWorker,
     pub(crate) pd_events: mpsc::UnboundedReceiver<PdEvent>,
-    pub(crate) size_checks: mpsc::UnboundedReceiver<u64>,
+    pub(crate) size_checks: mpsc::UnboundedReceiver<RegionId>,
 }
 
 /// The replication of a store.
@@ -137,7 +138,7 @@ impl RaftStore {
         let new_loop = |(i, rx)| StoreLoop::new(Arc::clone(&ctx), i, rx);
         let mut loops: Vec<StoreLoop> = store_rxs.into_iter().enumerate().map(new_loop).collect();
         for peer in load_peers(&ctx)? {
-            let owner = (peer.region.id % loops.len() as u64) as usize;
+            let owner = (peer.region.id().get() % loops.len() as u64) as usize;
             loops[owner].add(peer);
         }
         let machines = Machines {
@@ -183,7 +184,7 @@ impl RaftStore {
     /// `epoch`: the change is only meant for the region in this epoch. Returns the region once the change is applied here.
     pub async fn change_peers(
         &self,
-        region_id: u64,
+        region_id: RegionId,
         epoch: Option<metapb::RegionEpoch>,
         changes: Vec<(ConfChangeType, metapb::Peer)>,
     ) -> RegionResult<metapb::Region> {
@@ -196,7 +197,7 @@ impl RaftStore {
     }
 
     /// Merges a region into a neighbour, as its leader. Returns the region once it takes no more writes; the merge follows.
-    pub async fn merge(&self, region_id: u64, target: metapb::Region) -> RegionResult<metapb::Region> {
+    pub async fn merge(&self, region_id: RegionId, target: metapb::Region) -> RegionResult<metapb::Region> {
         let (tx, rx) = oneshot::channel();
         let callback = Box::new(move |result| drop(tx.send(result)));
         let merge = StoreMsg::PrepareMerge { region_id, epoch: None, target, callback };
@@ -214,10 +215,10 @@ impl RaftStore {
         }
         let region = &published.region;
         for meta in &files {
-            if meta.region_id != region.id
+            if meta.region_id() != region.id()
                 || meta.region_epoch.map(|e| e.version) != region.region_epoch.map(|e| e.version)
             {
-                return Err(region_error::epoch_not_match(region.id, vec![(**region).clone()]));
+                return Err(region_error::epoch_not_match(region.id(), vec![(**region).clone()]));
             }
             let range = meta.range.clone().unwrap_or_default();
             for key in [&range.start, &range.end] {
@@ -234,7 +235,7 @@ impl RaftStore {
         let data = command::encode_ingest(version, &IngestCommand { files });
         let (tx, rx) = oneshot::channel();
         let callback = Callback::Ingest(Box::new(move |result| drop(tx.send(result))));
-        let (region_id, term) = (region.id, published.term);
+        let (region_id, term) = (region.id(), published.term);
         let _ = self.ctx.store_of(region_id).send(StoreMsg::Propose { region_id, term, data, callback });
         rx.await.unwrap_or_else(|_| Err(region_error::undetermined("the store stops")))
     }
@@ -247,11 +248,11 @@ impl RaftStore {
 
     /// A raft message of another store.
     pub fn step(&self, message: RaftMessage) {
-        let _ = self.ctx.store_of(message.region_id).send(StoreMsg::Raft(Box::new(message)));
+        let _ = self.ctx.store_of(message.region_id()).send(StoreMsg::Raft(Box::new(message)));
     }
 
     /// Hands a region's leadership to another peer.
-    pub fn transfer_leader(&self, region_id: u64, peer: metapb::Peer) {
+    pub fn transfer_leader(&self, region_id: RegionId, peer: metapb::Peer) {
         let _ = self.ctx.store_of(region_id).send(StoreMsg::TransferLeader { region_id, peer });
     }
 
@@ -267,12 +268,12 @@ impl RaftStore {
             let (published, followers) = (handle.published(), handle.followers.lock().clone());
             let can_lead = |peer: &&metapb::Peer| {
                 published.is_leader
-                    && peer.store_id != self.ctx.store_id
+                    && peer.store_id() != self.ctx.store_id
                     && peer.role() == metapb::PeerRole::Voter
-                    && followers.down.iter().all(|(down, _)| down.id != peer.id)
+                    && followers.down.iter().all(|(down, _)| down.id() != peer.id())
             };
             let peers: Vec<_> = published.region.peers.iter().filter(can_lead).collect();
-            let at = (published.region.id as usize + turn).checked_rem(peers.len())?;
+            let at = (published.region.id().get() as usize + turn).checked_rem(peers.len())?;
             Some((Arc::clone(&published.region), *peers[at]))
         };
         self.ctx.registry.all().into_iter().filter_map(successor).collect()
@@ -291,7 +292,7 @@ impl RaftStore {
 
     /// Records that were written to a region since its peer began here.
     #[must_use]
-    pub fn written_keys(&self, region_id: u64) -> u64 {
+    pub fn written_keys(&self, region_id: RegionId) -> u64 {
         self.ctx.registry.get(region_id).map_or(0, |handle| handle.flow.written.total().1)
     }
 
@@ -305,10 +306,10 @@ impl RaftStore {
     fn checked(&self, ctx: &kvrpcpb::Context) -> RegionResult<(Arc<RegionHandle>, Arc<Published>)> {
         let result = self.ctx.registry.check(ctx);
         if result.as_ref().is_err_and(|e| e.not_leader.is_some())
-            && let Some(handle) = self.ctx.registry.get(ctx.region_id)
+            && let Some(handle) = self.ctx.registry.get(ctx.region_id())
             && handle.asleep.load(Ordering::Acquire)
         {
-            let region_id = ctx.region_id;
+            let region_id = ctx.region_id();
             let _ = self.ctx.store_of(region_id).send(StoreMsg::WakeUp { region_id });
         }
         result
@@ -317,7 +318,7 @@ impl RaftStore {
     fn checked_leader(&self, ctx: &kvrpcpb::Context) -> RegionResult<Arc<Published>> {
         let (_, published) = self.checked(ctx)?;
         if !published.is_leader {
-            return Err(region_error::not_leader(ctx.region_id, published.leader));
+            return Err(region_error::not_leader(ctx.region_id(), published.leader));
         }
         Ok(published)
     }
@@ -333,19 +334,19 @@ impl RaftStore {
         }
         let size = data.size_bytes() as u64;
         if size > self.ctx.config.entry_size_max.bytes() {
-            return Err(region_error::raft_entry_too_large(ctx.region_id, size));
+            return Err(region_error::raft_entry_too_large(ctx.region_id(), size));
         }
         let version = published.region.region_epoch.unwrap_or_default().version;
         Ok((command::encode_write(version, data), published.term))
     }
 
-    fn permits_of(&self, region_id: u64, size_bytes: usize) -> (&Arc<Semaphore>, u32) {
+    fn permits_of(&self, region_id: RegionId, size_bytes: usize) -> (&Arc<Semaphore>, u32) {
         let permits = 1 + size_bytes / BYTES_PER_PERMIT;
-        let semaphore = &self.permits[(region_id % self.permits.len() as u64) as usize];
+        let semaphore = &self.permits[(region_id.get() % self.permits.len() as u64) as usize];
         (semaphore, permits.min(self.ctx.config.proposals_max) as u32)
     }
 
-    fn propose(&self, region_id: u64, term: u64, data: Vec<u8>, callback: WriteCallback) {
+    fn propose(&self, region_id: RegionId, term: u64, data: Vec<u8>, callback: WriteCallback) {
         let propose = StoreMsg::Propose { region_id, term, data, callback: Callback::Write(callback) };
         let _ = self.ctx.store_of(region_id).send(propose);
     }
@@ -354,7 +355,7 @@ impl RaftStore {
 fn appliers_of(
     ctx: &StoreContext,
     rxs: Vec<Receiver<ApplyMsg>>,
-    checks: &mpsc::UnboundedSender<u64>,
+    checks: &mpsc::UnboundedSender<RegionId>,
 ) -> Vec<Applier> {
     let new = |rx| {
         Applier::new(
@@ -461,23 +462,23 @@ impl RaftKv for RaftStore {
         self.checked(ctx)?;
         let (tx, rx) = oneshot::channel();
         let callback = Box::new(move |result| drop(tx.send(result)));
-        let read = StoreMsg::ReadIndex { region_id: ctx.region_id, at: self.ctx.clock.now(), callback };
-        let _ = self.ctx.store_of(ctx.region_id).send(read);
-        rx.await.unwrap_or_else(|_| Err(region_error::region_not_found(ctx.region_id)))?;
+        let read = StoreMsg::ReadIndex { region_id: ctx.region_id(), at: self.ctx.clock.now(), callback };
+        let _ = self.ctx.store_of(ctx.region_id()).send(read);
+        rx.await.unwrap_or_else(|_| Err(region_error::region_not_found(ctx.region_id())))?;
         self.local_snapshot(ctx)
     }
 
     async fn write(&self, ctx: &kvrpcpb::Context, data: WriteData) -> RegionResult<()> {
         let (entry, term) = self.prepare(ctx, &data)?;
         drop(data);
-        let (semaphore, permits) = self.permits_of(ctx.region_id, entry.len());
+        let (semaphore, permits) = self.permits_of(ctx.region_id(), entry.len());
         let permit = Arc::clone(semaphore).acquire_many_owned(permits).await;
         let (tx, rx) = oneshot::channel();
         let callback = Box::new(move |result| {
             drop(permit);
             let _ = tx.send(result);
         });
-        self.propose(ctx.region_id, term, entry, callback);
+        self.propose(ctx.region_id(), term, entry, callback);
         rx.await.unwrap_or_else(|_| Err(region_error::undetermined("the store stops")))
     }
 
@@ -486,14 +487,14 @@ impl RaftKv for RaftStore {
             Ok(prepared) => prepared,
             Err(error) => return callback(Err(error)),
         };
-        let (semaphore, permits) = self.permits_of(ctx.region_id, entry.len());
+        let (semaphore, permits) = self.permits_of(ctx.region_id(), entry.len());
         match Arc::clone(semaphore).try_acquire_many_owned(permits) {
             Ok(permit) => {
                 let callback = Box::new(move |result| {
                     drop(permit);
                     callback(result);
                 });
-                self.propose(ctx.region_id, term, entry, callback);
+                self.propose(ctx.region_id(), term, entry, callback);
             }
             Err(_) => callback(Err(region_error::server_is_busy("too many proposals are waiting"))),
         }
@@ -509,7 +510,7 @@ impl RaftKv for RaftStore {
         Ok((Arc::clone(&published.region), published.term))
     }
 
-    fn peer_state(&self, region_id: u64) -> Option<PeerState> {
+    fn peer_state(&self, region_id: RegionId) -> Option<PeerState> {
         let handle = self.ctx.registry.get(region_id)?;
         let published = handle.published();
         Some(PeerState {
@@ -524,7 +525,7 @@ impl RaftKv for RaftStore {
         })
     }
 
-    async fn await_applied(&self, region_id: u64, index: u64) -> RegionResult<()> {
+    async fn await_applied(&self, region_id: RegionId, index: u64) -> RegionResult<()> {
         let not_found = || region_error::region_not_found(region_id);
         let handle = self.ctx.registry.get(region_id).ok_or_else(not_found)?;
         if handle.applied_index() >= index {
@@ -546,12 +547,12 @@ impl RaftKv for RaftStore {
         }
     }
 
-    fn watch_locks(&self, region_id: u64, watch: Option<Arc<dyn LockWatch>>) -> bool {
+    fn watch_locks(&self, region_id: RegionId, watch: Option<Arc<dyn LockWatch>>) -> bool {
         let handle = self.ctx.registry.get(region_id);
         handle.map(|handle| *handle.lock_watch.write() = watch).is_some()
     }
 
-    fn watch_records(&self, region_id: u64, watch: Arc<dyn RecordWatch>) -> bool {
+    fn watch_records(&self, region_id: RegionId, watch: Arc<dyn RecordWatch>) -> bool {
         let Some(handle) = self.ctx.registry.get(region_id) else { return false };
         let mut told = handle.record_watch.write();
         if !told.as_ref().is_some_and(|told| Arc::ptr_eq(told, &watch)) {
@@ -607,7 +608,7 @@ impl RaftKv for RaftStore {
         observers.push(observer);
     }
 
-    fn store_id(&self) -> u64 {
+    fn store_id(&self) -> StoreId {
         self.ctx.store_id
     }
 }

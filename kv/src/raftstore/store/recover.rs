@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use prost::Message as _;
+use rutile_proto::ids::StoreId;
 use rutile_proto::metapb::{Peer, PeerRole, Region};
 use rutile_proto::raft_serverpb::RegionLocalState;
 
@@ -23,7 +24,7 @@ const STANDSTILL: Duration = Duration::from_secs(30);
 /// What was done.
 #[derive(Debug)]
 pub struct Recovered {
-    pub store_id: u64,
+    pub store_id: StoreId,
     /// That it now has for itself.
     pub regions: usize,
 }
@@ -33,13 +34,13 @@ pub async fn recover(
     config: &RaftConfig,
     engine: &Engine,
     log: &RaftLog,
-    others: &[u64],
+    others: &[StoreId],
 ) -> Result<Recovered> {
     let refused = |why: &str| Error::io(engine.dir(), &std::io::Error::other(why.to_owned()));
-    let store_id = log.ident()?.ok_or_else(|| refused("no store has run here"))?.store_id;
+    let store_id = log.ident()?.ok_or_else(|| refused("no store has run here"))?.store_id();
     let is_alone = others.iter().all(|other| *other == store_id);
     let heir = |region: &Region| {
-        heir(region, |id| id == store_id || others.contains(&id)).filter(|peer| peer.store_id == store_id)
+        heir(region, |id| id == store_id || others.contains(&id)).filter(|peer| peer.store_id() == store_id)
     };
 
     let regions = apply_logs(config, engine, log, store_id).await?;
@@ -50,9 +51,9 @@ pub async fn recover(
     }
     let mut batch = log.batch();
     for region in regions.iter().filter(|region| heir(region).is_some()) {
-        if let (Some(mut state), Some(last)) = (log.hard_state(region.id)?, log.last_index(region.id)?) {
+        if let (Some(mut state), Some(last)) = (log.hard_state(region.id())?, log.last_index(region.id())?) {
             state.commit = last;
-            batch.put_hard_state(region.id, &state)?;
+            batch.put_hard_state(region.id(), &state)?;
         }
     }
     log.write(&mut batch, true)?;
@@ -60,7 +61,7 @@ pub async fn recover(
     let (mut batch, mut count) = (engine.batch(), 0);
     for region in apply_logs(config, engine, log, store_id).await? {
         let Some(peer) = heir(&region) else { continue };
-        let key = keys::region_state(region.id);
+        let key = keys::region_state(region.id());
         let state = engine
             .get(Cf::Raft, &key)?
             .and_then(|state| RegionLocalState::decode(state).ok())
@@ -79,16 +80,16 @@ pub async fn recover(
 }
 
 /// Who goes on alone, if the region cannot elect a leader any more.
-fn heir(region: &Region, survives: impl Fn(u64) -> bool) -> Option<Peer> {
+fn heir(region: &Region, survives: impl Fn(StoreId) -> bool) -> Option<Peer> {
     let has_majority = |side| {
         let voters = || region.peers.iter().filter(|peer| [PeerRole::Voter, side].contains(&peer.role()));
-        voters().filter(|peer| survives(peer.store_id)).count() * 2 > voters().count()
+        voters().filter(|peer| survives(peer.store_id())).count() * 2 > voters().count()
     };
     if has_majority(PeerRole::IncomingVoter) && has_majority(PeerRole::DemotingVoter) {
         return None;
     }
-    let left = region.peers.iter().filter(|peer| survives(peer.store_id));
-    let best = left.min_by_key(|peer| (peer.role() == PeerRole::Learner, peer.store_id))?;
+    let left = region.peers.iter().filter(|peer| survives(peer.store_id()));
+    let best = left.min_by_key(|peer| (peer.role() == PeerRole::Learner, peer.store_id()))?;
     Some(Peer { role: PeerRole::Voter.into(), ..*best })
 }
 
@@ -105,7 +106,7 @@ async fn apply_logs(
     config: &RaftConfig,
     engine: &Engine,
     log: &RaftLog,
-    store_id: u64,
+    store_id: StoreId,
 ) -> Result<Vec<Arc<Region>>> {
     let store = RaftStore::start(StoreOptions {
         store_id,
@@ -122,8 +123,8 @@ async fn apply_logs(
         let regions: Vec<_> = store.regions().into_iter().map(|(region, _)| region).collect();
         let mut left = 0;
         for region in &regions {
-            let applied = store.peer_state(region.id).map_or(0, |state| state.applied_index);
-            left += log.hard_state(region.id)?.map_or(0, |state| state.commit).saturating_sub(applied);
+            let applied = store.peer_state(region.id()).map_or(0, |state| state.applied_index);
+            left += log.hard_state(region.id())?.map_or(0, |state| state.commit).saturating_sub(applied);
         }
         // The pieces of a split appear a moment after it is applied.
         if before.replace((left, regions.len())) != Some((left, regions.len())) {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use raft::eraftpb::{ConfChangeV2, Message};
+use rutile_proto::ids::{PeerId, RegionId, StoreId};
 use rutile_proto::metapb;
 
 use super::StoreLoop;
@@ -20,7 +21,7 @@ impl StoreLoop {
     /// this thread's next round, when the original has published its smaller range.
     pub(super) fn on_split(
         &mut self,
-        region_id: u64,
+        region_id: RegionId,
         regions: Vec<Arc<metapb::Region>>,
         callback: Option<AdminCallback>,
     ) {
@@ -28,7 +29,7 @@ impl StoreLoop {
         let (original, pieces) = regions.split_last().expect("a split has at least the original region");
         let threads = self.ctx.stores.len() as u64;
         let (own, others): (Vec<_>, Vec<_>) =
-            pieces.iter().cloned().partition(|piece| (piece.id % threads) as usize == self.index);
+            pieces.iter().cloned().partition(|piece| (piece.id().get() % threads) as usize == self.index);
         for piece in own {
             self.create(piece, campaign);
         }
@@ -39,7 +40,7 @@ impl StoreLoop {
         if let Some(peer) = self.peers.get(region_id) {
             ctx.tell_then(&event, || peer.on_split(&ctx, Arc::clone(original)));
         }
-        tracing::info!(region_id, pieces = regions.len(), "region split");
+        tracing::info!(%region_id, pieces = regions.len(), "region split");
         metrics::SPLITS.inc();
         let report = campaign || callback.is_some();
         let done = Arc::new(Done {
@@ -50,7 +51,7 @@ impl StoreLoop {
         });
         for region in others {
             let done = Arc::clone(&done);
-            let store = self.ctx.store_of(region.id);
+            let store = self.ctx.store_of(region.id());
             let _ = store.send(StoreMsg::Create { region, campaign, created: Box::new(move || drop(done)) });
         }
         self.after_round.push(Box::new(move || drop(done)));
@@ -58,7 +59,7 @@ impl StoreLoop {
 
     /// A peer that a split made. Votes for it may have come before.
     pub(super) fn create(&mut self, region: Arc<metapb::Region>, campaign: bool) {
-        let region_id = region.id;
+        let region_id = region.id();
         if self.peers.get(region_id).is_some_and(|p| p.is_initialized()) || self.clearing.contains(&region_id)
         {
             return;
@@ -84,7 +85,7 @@ impl StoreLoop {
 
     pub(super) fn on_members(
         &mut self,
-        region_id: u64,
+        region_id: RegionId,
         index: u64,
         changed: Option<(Arc<metapb::Region>, ConfChangeV2)>,
         callback: Option<AdminCallback>,
@@ -103,10 +104,10 @@ impl StoreLoop {
 
     /// Ends a peer: its data is removed by another thread, its log once a tombstone is on disk. `tombstone`: the region in an epoch in
     /// which the peer is no member.
-    pub(super) fn destroy(&mut self, region_id: u64, tombstone: metapb::Region) {
+    pub(super) fn destroy(&mut self, region_id: RegionId, tombstone: metapb::Region) {
         let Some(peer) = self.peers.remove(region_id) else { return };
         let region = Arc::clone(&peer.region);
-        tracing::info!(region_id, store_id = self.ctx.store_id, peer_id = peer.id(), "peer destroyed");
+        tracing::info!(%region_id, store_id = %self.ctx.store_id, peer_id = %peer.id(), "peer destroyed");
         self.clearing.insert(region_id);
         if peer.is_initialized() {
             self.ctx.registry.remove(&peer.handle);
@@ -119,16 +120,16 @@ impl StoreLoop {
         self.ctx.tell_then(&RegionEvent::Destroyed { region }, || ());
     }
 
-    pub(super) fn on_cleared(&mut self, region_id: u64) {
+    pub(super) fn on_cleared(&mut self, region_id: RegionId) {
         self.clearing.remove(&region_id);
         self.ctx.registry.unreserve(region_id);
         self.batch.clean(region_id);
         self.sync = true;
     }
 
-    pub(super) fn on_settled(&mut self, region_id: u64, from: &metapb::Peer, message: Message) {
+    pub(super) fn on_settled(&mut self, region_id: RegionId, from: &metapb::Peer, message: Message) {
         match self.peers.get(region_id) {
-            Some(peer) if peer.id() == message.to => {
+            Some(peer) if peer.id() == PeerId(message.to) => {
                 peer.step_settled(&self.ctx, from, message);
                 self.mark(region_id);
             }
@@ -139,7 +140,7 @@ impl StoreLoop {
         }
     }
 
-    pub(super) fn on_snapshot_applied(&mut self, region_id: u64) {
+    pub(super) fn on_snapshot_applied(&mut self, region_id: RegionId) {
         let Some(peer) = self.peers.get(region_id) else {
             self.ctx.registry.unreserve(region_id);
             return;
@@ -151,7 +152,7 @@ impl StoreLoop {
     }
 
     /// Followers that sleep hear of a dead leader only this way.
-    pub(super) fn on_store_unreachable(&mut self, store_id: u64) {
+    pub(super) fn on_store_unreachable(&mut self, store_id: StoreId) {
         let woken = self.peers.store_unreachable(store_id);
         woken.into_iter().for_each(|region_id| self.mark(region_id));
     }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use rutile_proto::ids::RegionId;
 use rutile_proto::metapb;
 
 use super::StoreLoop;
@@ -17,7 +18,7 @@ use crate::raftstore::region_error;
 impl StoreLoop {
     pub(super) fn propose_merge(
         &mut self,
-        region_id: u64,
+        region_id: RegionId,
         epoch: Option<metapb::RegionEpoch>,
         target: metapb::Region,
         callback: AdminCallback,
@@ -31,7 +32,7 @@ impl StoreLoop {
         }
     }
 
-    pub(super) fn propose_commit_merge(&mut self, region_id: u64, commit: &CommitMergeCommand) {
+    pub(super) fn propose_commit_merge(&mut self, region_id: RegionId, commit: &CommitMergeCommand) {
         if let Some(peer) = self.peers.get(region_id) {
             peer.propose_commit_merge(&self.ctx, commit);
             self.mark(region_id);
@@ -39,7 +40,7 @@ impl StoreLoop {
     }
 
     /// A target waits for its source.
-    pub(super) fn catch_up(&mut self, region_id: u64, target_id: u64, commit: &CommitMergeCommand) {
+    pub(super) fn catch_up(&mut self, region_id: RegionId, target_id: RegionId, commit: &CommitMergeCommand) {
         match self.peers.get(region_id) {
             Some(peer) if !peer.is_applying() => {
                 peer.catch_up(&self.ctx, target_id, commit);
@@ -53,7 +54,7 @@ impl StoreLoop {
     /// The target has the source's range before the source is gone: every key has a region at all times.
     pub(super) fn on_merge_committed(
         &mut self,
-        region_id: u64,
+        region_id: RegionId,
         region: Arc<metapb::Region>,
         source: &metapb::Region,
         callback: Option<AdminCallback>,
@@ -61,24 +62,24 @@ impl StoreLoop {
         if let Some(peer) = self.peers.get(region_id) {
             peer.on_merge_committed(&self.ctx, Arc::clone(&region));
         }
-        if let Some(handle) = self.ctx.registry.get(source.id) {
+        if let Some(handle) = self.ctx.registry.get(source.id()) {
             self.ctx.registry.remove(&handle);
             let size = handle.approximate_size.load(Ordering::Relaxed);
             if let Some(target) = self.ctx.registry.get(region_id) {
                 target.approximate_size.fetch_add(size, Ordering::Relaxed);
             }
         }
-        tracing::info!(region_id, source = source.id, store_id = self.ctx.store_id, "regions merged");
+        tracing::info!(%region_id, source = %source.id(), store_id = %self.ctx.store_id, "regions merged");
         metrics::MERGES.inc();
-        let merged = StoreMsg::Merged { region_id: source.id, tombstone: merged_tombstone(source) };
-        let _ = self.ctx.store_of(source.id).send(merged);
+        let merged = StoreMsg::Merged { region_id: source.id(), tombstone: merged_tombstone(source) };
+        let _ = self.ctx.store_of(source.id()).send(merged);
         if let Some(callback) = callback {
             callback(Ok(vec![(*region).clone()]));
         }
     }
 
     /// The source of a merge: its data stays.
-    pub(super) fn on_merged(&mut self, region_id: u64, tombstone: metapb::Region) {
+    pub(super) fn on_merged(&mut self, region_id: RegionId, tombstone: metapb::Region) {
         let Some(peer) = self.peers.remove(region_id) else { return };
         let region = Arc::clone(&peer.region);
         self.clearing.insert(region_id);

@@ -3,6 +3,7 @@
 //! A region that other stores have merged serves nothing any more, but the target here may still have to take it over by its log. Unless
 //! it does, the region ends. A target that finds its source gone all the same asks its leader for a snapshot.
 
+use rutile_proto::ids::RegionId;
 use rutile_proto::metapb;
 use rutile_proto::raft_serverpb::{PeerState, RaftMessage};
 
@@ -14,7 +15,7 @@ impl StoreLoop {
     /// Another store says that it has merged a region.
     pub(super) fn on_merged_elsewhere(
         &mut self,
-        region_id: u64,
+        region_id: RegionId,
         target: &metapb::Region,
         epoch: metapb::RegionEpoch,
     ) {
@@ -36,8 +37,8 @@ impl StoreLoop {
     /// is not here would have come by now.
     fn is_awaited(&self, target: &metapb::Region, late: bool) -> bool {
         let epoch = |r: &metapb::Region| r.region_epoch.unwrap_or_default();
-        let has_peer = || !late && target.peers.iter().any(|p| p.store_id == self.ctx.store_id);
-        let Some(state) = self.ctx.state_of(target.id) else {
+        let has_peer = || !late && target.peers.iter().any(|p| p.store_id() == self.ctx.store_id);
+        let Some(state) = self.ctx.state_of(target.id()) else {
             // A split that is not applied yet may make it.
             return has_peer();
         };
@@ -52,8 +53,8 @@ impl StoreLoop {
     pub(super) fn make_room(&self, message: &RaftMessage) {
         let version = message.region_epoch.unwrap_or_default().version;
         for (region_id, merged) in self.ctx.registry.merged_in(&message.start_key, &message.end_key) {
-            let target_id = merged.target.id;
-            let newer = version > merged.version() && target_id != message.region_id;
+            let target_id = merged.target.id();
+            let newer = version > merged.version() && target_id != message.region_id();
             if newer && self.ctx.state_of(target_id).is_none() {
                 let _ = self.ctx.store_of(region_id).send(StoreMsg::EndMerged { region_id });
             }
@@ -61,7 +62,7 @@ impl StoreLoop {
     }
 
     /// Ends the source of a merge that this store missed.
-    pub(super) fn end_merged(&mut self, region_id: u64) {
+    pub(super) fn end_merged(&mut self, region_id: RegionId) {
         let state = self.ctx.state_of(region_id).map(|state| state.state());
         let Some(peer) = self.peers.get(region_id) else { return };
         if (peer.is_initialized() && state == Some(PeerState::Tombstone)) || peer.is_applying() {
@@ -80,7 +81,7 @@ impl StoreLoop {
     }
 
     /// An entry cannot be applied here, as the source of a merge is gone, or a table file was never here.
-    pub(super) fn on_snapshot_needed(&mut self, region_id: u64) {
+    pub(super) fn on_snapshot_needed(&mut self, region_id: RegionId) {
         if let Some(peer) = self.peers.get(region_id) {
             peer.need_snapshot();
             self.mark(region_id);

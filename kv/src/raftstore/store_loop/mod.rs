@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use ahash::AHashSet;
 use crossbeam_channel::{Receiver, RecvTimeoutError};
+use rutile_proto::ids::RegionId;
 
 use self::incoming::PendingVotes;
 use self::log_writer::LogWriter;
@@ -42,9 +43,9 @@ pub(crate) struct StoreLoop {
     rx: Receiver<StoreMsg>,
     peers: Peers,
     /// Peers whose clock runs, or that hold entries in memory until they are applied.
-    awake: BTreeSet<u64>,
+    awake: BTreeSet<RegionId>,
     /// Peers to look at in this round.
-    pending: Vec<u64>,
+    pending: Vec<RegionId>,
     batch: RaftLogBatch,
     sync: bool,
     writer: LogWriter,
@@ -55,10 +56,10 @@ pub(crate) struct StoreLoop {
     /// Called after the next round, when new peers have published that they lead.
     after_round: Vec<Box<dyn FnOnce() + Send>>,
     /// Regions whose data is being removed.
-    clearing: AHashSet<u64>,
+    clearing: AHashSet<RegionId>,
     votes: PendingVotes,
     /// Targets of merges whose source is not here yet.
-    waiting_targets: Vec<u64>,
+    waiting_targets: Vec<RegionId>,
 }
 
 impl StoreLoop {
@@ -90,7 +91,7 @@ impl StoreLoop {
         if peer.is_only_voter() {
             peer.campaign();
         }
-        let region_id = peer.region.id;
+        let region_id = peer.region.id();
         self.peers.insert(region_id, peer);
         self.mark(region_id);
     }
@@ -185,7 +186,7 @@ impl StoreLoop {
     }
 
     /// To be looked at in this round; its clock runs until it has nothing to do.
-    fn mark(&mut self, region_id: u64) {
+    fn mark(&mut self, region_id: RegionId) {
         if let Some(peer) = self.peers.get(region_id)
             && !peer.is_pending
         {
@@ -297,7 +298,7 @@ impl StoreLoop {
             StoreMsg::Truncate { region_id, index, force } => self.truncate(region_id, index, force),
             StoreMsg::Raft(message) => {
                 let raft = incoming::decode(&message);
-                let peer = self.peers.get(message.region_id);
+                let peer = self.peers.get(message.region_id());
                 let is_plain =
                     peer.zip(raft.as_ref()).is_some_and(|(peer, raft)| peer.is_plain(&message, raft));
                 if !is_plain && !self.end_plain() {
@@ -379,7 +380,7 @@ impl StoreLoop {
         true
     }
 
-    fn on_applied(&mut self, region_id: u64, results: Vec<ExecResult>) {
+    fn on_applied(&mut self, region_id: RegionId, results: Vec<ExecResult>) {
         for result in results {
             match result {
                 ExecResult::Split { regions, callback } => self.on_split(region_id, regions, callback),
@@ -418,7 +419,7 @@ impl StoreLoop {
         self.mark(region_id);
     }
 
-    fn truncate(&mut self, region_id: u64, index: u64, force: bool) {
+    fn truncate(&mut self, region_id: RegionId, index: u64, force: bool) {
         let Some(peer) = self.peers.get(region_id) else { return };
         if let Some(truncated) = peer.truncate(&self.ctx, index, force) {
             if let Err(error) = self.batch.truncate(region_id, &truncated) {

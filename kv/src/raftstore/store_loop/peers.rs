@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use ahash::AHashMap;
+use rutile_proto::ids::{RegionId, StoreId};
 
 use crate::raftstore::context::StoreContext;
 use crate::raftstore::peer::{Peer, Resting};
@@ -10,8 +11,8 @@ use crate::raftstore::peer::{Peer, Resting};
 /// The peers by region. Whoever asks for a resting one gets it awake.
 pub(super) struct Peers {
     ctx: Arc<StoreContext>,
-    active: AHashMap<u64, Box<Peer>>,
-    resting: AHashMap<u64, Box<Resting>>,
+    active: AHashMap<RegionId, Box<Peer>>,
+    resting: AHashMap<RegionId, Box<Resting>>,
 }
 
 impl Peers {
@@ -20,7 +21,7 @@ impl Peers {
     }
 
     /// A region's peer; `None` if there is none, or if the store is failing.
-    pub(super) fn get(&mut self, region_id: u64) -> Option<&mut Peer> {
+    pub(super) fn get(&mut self, region_id: RegionId) -> Option<&mut Peer> {
         if let Some(resting) = self.resting.remove(&region_id) {
             match Peer::resume(&self.ctx, &resting) {
                 Ok(peer) => drop(self.active.insert(region_id, Box::new(peer))),
@@ -30,17 +31,17 @@ impl Peers {
         self.active.get_mut(&region_id).map(|peer| &mut **peer)
     }
 
-    pub(super) fn insert(&mut self, region_id: u64, peer: Peer) {
+    pub(super) fn insert(&mut self, region_id: RegionId, peer: Peer) {
         self.active.insert(region_id, Box::new(peer));
     }
 
-    pub(super) fn remove(&mut self, region_id: u64) -> Option<Box<Peer>> {
+    pub(super) fn remove(&mut self, region_id: RegionId) -> Option<Box<Peer>> {
         self.get(region_id)?;
         self.active.remove(&region_id)
     }
 
     /// Lets a peer rest, if it can.
-    pub(super) fn rest(&mut self, region_id: u64) {
+    pub(super) fn rest(&mut self, region_id: RegionId) {
         let resting = self.active.get(&region_id).and_then(|peer| peer.rest(&self.ctx));
         if let Some(resting) = resting {
             self.active.remove(&region_id);
@@ -54,9 +55,9 @@ impl Peers {
     }
 
     /// Wakes the peers whose leader is on a store that is gone; returns which were asleep.
-    pub(super) fn store_unreachable(&mut self, store_id: u64) -> Vec<u64> {
+    pub(super) fn store_unreachable(&mut self, store_id: StoreId) -> Vec<RegionId> {
         let resting = self.resting.iter().filter(|(_, p)| p.follows(store_id)).map(|(id, _)| *id);
-        let mut concerned: Vec<u64> = resting.chain(self.active.keys().copied()).collect();
+        let mut concerned: Vec<RegionId> = resting.chain(self.active.keys().copied()).collect();
         concerned.sort_unstable();
         concerned.retain(|id| self.get(*id).is_some_and(|peer| peer.on_store_unreachable(store_id)));
         concerned

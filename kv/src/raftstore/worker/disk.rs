@@ -29,9 +29,9 @@ pub(in crate::raftstore) fn look(ctx: &StoreContext) {
     if full != was_full {
         let store_id = ctx.store_id;
         if full {
-            tracing::error!(store_id, available, "too little room on the disk: writes are refused");
+            tracing::error!(%store_id, available, "too little room on the disk: writes are refused");
         } else {
-            tracing::info!(store_id, available, "there is room on the disk again");
+            tracing::info!(%store_id, available, "there is room on the disk again");
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
+use rutile_proto::ids::RegionId;
 use rutile_proto::import_sstpb::SstMeta;
 
 use super::log_gc::flushed_index;
@@ -69,7 +70,7 @@ pub(in crate::raftstore) fn remove_unused(ctx: &StoreContext, at_start: bool) ->
 }
 
 /// Whether an entry whose effect is not flushed names a file.
-fn is_named(ctx: &StoreContext, region_id: u64, name: &str) -> Result<bool> {
+fn is_named(ctx: &StoreContext, region_id: RegionId, name: &str) -> Result<bool> {
     let Some(last) = ctx.raft_log.last_index(region_id)? else { return Ok(false) };
     let truncated = ctx.raft_log.truncated(region_id)?.map_or(0, |truncated| truncated.index);
     let mut next = flushed_index(ctx, region_id)?.max(truncated) + 1;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use ahash::AHashMap;
 use prost::Message as _;
+use rutile_proto::ids::RegionId;
 use rutile_proto::raft_serverpb::RaftApplyState;
 
 use super::ingest_gc;
@@ -38,7 +39,7 @@ pub(super) async fn run(ctx: Arc<StoreContext>) {
     }
 }
 
-fn collect(ctx: &StoreContext, cut: &mut AHashMap<u64, u64>) -> Result<()> {
+fn collect(ctx: &StoreContext, cut: &mut AHashMap<RegionId, u64>) -> Result<()> {
     ctx.ingested.remove_flushed(ctx)?;
     ingest_gc::remove_unused(ctx, false)?;
     let keep = ctx.config.log_gc_keep;
@@ -74,12 +75,12 @@ pub(crate) fn truncate_all(ctx: &StoreContext, keep: u64, force: bool) {
     }
 }
 
-fn truncate(ctx: &StoreContext, region_id: u64, index: u64, force: bool) {
+fn truncate(ctx: &StoreContext, region_id: RegionId, index: u64, force: bool) {
     let _ = ctx.store_of(region_id).send(StoreMsg::Truncate { region_id, index, force });
 }
 
 /// The index up to which a crash now would lose nothing.
-pub(in crate::raftstore) fn flushed_index(ctx: &StoreContext, region_id: u64) -> Result<u64> {
+pub(in crate::raftstore) fn flushed_index(ctx: &StoreContext, region_id: RegionId) -> Result<u64> {
     let Some(state) = ctx.engine.get_flushed(Cf::Raft, &keys::apply_state(region_id))? else { return Ok(0) };
     let state = RaftApplyState::decode(state).map_err(|_| {
         Error::Corruption(format!(

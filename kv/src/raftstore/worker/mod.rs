@@ -11,6 +11,7 @@ mod stall_heartbeat;
 
 use std::sync::Arc;
 
+use rutile_proto::ids::RegionId;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::task::JoinHandle;
 
@@ -29,7 +30,7 @@ impl Workers {
         ctx: &Arc<StoreContext>,
         pd: &Arc<dyn PdClient>,
         events: UnboundedReceiver<PdEvent>,
-        size_checks: UnboundedReceiver<u64>,
+        size_checks: UnboundedReceiver<RegionId>,
         start_time_s: u32,
     ) -> Result<Self> {
         let tasks = vec![

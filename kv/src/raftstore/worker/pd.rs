@@ -8,6 +8,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use futures::StreamExt;
 use raft::eraftpb::ConfChangeType;
+use rutile_proto::ids::RegionId;
 use rutile_proto::raft_serverpb::RaftMessage;
 use rutile_proto::{metapb, pdpb};
 use tokio::sync::mpsc::{self, UnboundedReceiver};
@@ -76,7 +77,7 @@ fn store_stats(ctx: &StoreContext, start_time: u32, from: u64, to: u64) -> pdpb:
     metrics::REGIONS.with_label_values(&label).set(all.len() as i64);
     metrics::LEADERS.with_label_values(&label).set(leaders as i64);
     pdpb::StoreStats {
-        store_id: ctx.store_id,
+        store_id: ctx.store_id.get(),
         capacity: fs2::total_space(dir).unwrap_or(0),
         available: fs2::available_space(dir).unwrap_or(0),
         region_count: all.len() as u32,
@@ -124,7 +125,7 @@ async fn session(
     loop {
         tokio::select! {
             _ = ticks.tick() => {
-                due.regions.extend(ctx.registry.all().iter().map(|handle| handle.published().region.id));
+                due.regions.extend(ctx.registry.all().iter().map(|handle| handle.published().region.id()));
             }
             room = tx.reserve(), if !due.regions.is_empty() => {
                 let Ok(room) = room else { return };
@@ -148,7 +149,7 @@ async fn session(
                 None => return,
             },
             answer = answers.next() => match answer {
-                Some(Ok(answer)) if asks_for_news(&answer) => drop(due.regions.insert(answer.region_id)),
+                Some(Ok(answer)) if asks_for_news(&answer) => drop(due.regions.insert(answer.region_id())),
                 Some(Ok(answer)) => act(ctx, pd, answer),
                 Some(Err(error)) => {
                     tracing::warn!(%error, "the stream of region heartbeats broke");
@@ -163,14 +164,14 @@ async fn session(
 /// Regions whose heartbeats are to be sent, each once.
 #[derive(Default)]
 struct Due {
-    regions: BTreeSet<u64>,
-    last: u64,
+    regions: BTreeSet<RegionId>,
+    last: RegionId,
 }
 
 impl Due {
     /// They take turns.
-    fn next(&mut self) -> Option<u64> {
-        let later = self.regions.range(self.last.saturating_add(1)..).next();
+    fn next(&mut self) -> Option<RegionId> {
+        let later = self.regions.range(RegionId(self.last.get().saturating_add(1))..).next();
         self.last = later.or(self.regions.first()).copied()?;
         self.regions.take(&self.last)
     }
@@ -200,7 +201,7 @@ fn heartbeat(ctx: &StoreContext, handle: &RegionHandle) -> Option<pdpb::RegionHe
     };
     Some(pdpb::RegionHeartbeatRequest {
         region: Some((*published.region).clone()),
-        leader: published.region.peers.iter().find(|p| p.store_id == ctx.store_id).copied(),
+        leader: published.region.peers.iter().find(|p| p.store_id() == ctx.store_id).copied(),
         bytes_written,
         keys_written,
         bytes_read,
@@ -215,7 +216,7 @@ fn heartbeat(ctx: &StoreContext, handle: &RegionHandle) -> Option<pdpb::RegionHe
 
 /// An answer without a step: the region's heartbeat is wanted at once.
 fn asks_for_news(answer: &pdpb::RegionHeartbeatResponse) -> bool {
-    answer.region_id != 0
+    answer.region_id() != RegionId::UNSET
         && answer.header.as_ref().is_none_or(|header| header.error.is_none())
         && answer.change_peer.is_none()
         && answer.change_peer_v2.is_none()
@@ -225,8 +226,8 @@ fn asks_for_news(answer: &pdpb::RegionHeartbeatResponse) -> bool {
 }
 
 /// One step of an operator, if it is still meant for the region as it is.
-fn act(ctx: &Arc<StoreContext>, pd: &Arc<dyn PdClient>, answer: pdpb::RegionHeartbeatResponse) {
-    let Some(handle) = ctx.registry.get(answer.region_id) else { return };
+fn act(ctx: &Arc<StoreContext>, pd: &Arc<dyn PdClient>, mut answer: pdpb::RegionHeartbeatResponse) {
+    let Some(handle) = ctx.registry.get(answer.region_id()) else { return };
     let published = handle.published();
     if !published.is_leader || answer.region_epoch != published.region.region_epoch {
         return;
@@ -239,22 +240,22 @@ fn act(ctx: &Arc<StoreContext>, pd: &Arc<dyn PdClient>, answer: pdpb::RegionHear
         tokio::spawn(async move {
             let keys = if step.keys.is_empty() { middle(&ctx, &published.region).await } else { step.keys };
             if let Err(error) = split::split(&ctx, &*pd, &published, keys).await {
-                tracing::info!(region_id = published.region.id, ?error, "the split asked for did not happen");
+                tracing::info!(region_id = %published.region.id(), ?error, "the split asked for did not happen");
             }
         });
     } else if let Some(changes) = changes_of(&answer) {
-        let (region_id, epoch) = (answer.region_id, answer.region_epoch);
+        let (region_id, epoch) = (answer.region_id(), answer.region_epoch);
         let callback = Box::new(move |result: RegionResult<_>| {
             if let Err(error) = result {
-                tracing::info!(region_id, ?error, "the change of members asked for did not happen");
+                tracing::info!(%region_id, ?error, "the change of members asked for did not happen");
             }
         });
         let _ = ctx.store_of(region_id).send(StoreMsg::ChangePeers { region_id, epoch, changes, callback });
-    } else if let Some(target) = answer.merge.and_then(|m| m.target) {
-        let (region_id, epoch) = (answer.region_id, answer.region_epoch);
+    } else if let Some(target) = answer.merge.take().and_then(|m| m.target) {
+        let (region_id, epoch) = (answer.region_id(), answer.region_epoch);
         let callback = Box::new(move |result: RegionResult<_>| {
             if let Err(error) = result {
-                tracing::info!(region_id, ?error, "the merge asked for did not begin");
+                tracing::info!(%region_id, ?error, "the merge asked for did not begin");
             }
         });
         let _ = ctx.store_of(region_id).send(StoreMsg::PrepareMerge { region_id, epoch, target, callback });
@@ -288,7 +289,7 @@ fn changes_of(answer: &pdpb::RegionHeartbeatResponse) -> Option<Vec<(ConfChangeT
 }
 
 /// Ends a peer that is no member of its region any more, as the placement driver knows it.
-async fn check_member(ctx: &StoreContext, pd: &dyn PdClient, region_id: u64, peer: metapb::Peer) {
+async fn check_member(ctx: &StoreContext, pd: &dyn PdClient, region_id: RegionId, peer: metapb::Peer) {
     let Ok(Some((region, _))) = pd.get_region_by_id(region_id).await else { return };
     if let Some(gone) = gone(&region, peer) {
         let _ = ctx.store_of(region_id).send(StoreMsg::Raft(Box::new(gone)));
@@ -297,7 +298,7 @@ async fn check_member(ctx: &StoreContext, pd: &dyn PdClient, region_id: u64, pee
 
 /// What a peer is told that is no member of its region.
 pub(crate) fn gone(region: &metapb::Region, peer: metapb::Peer) -> Option<RaftMessage> {
-    region.peers.iter().all(|p| p.id != peer.id).then(|| RaftMessage {
+    region.peers.iter().all(|p| p.id() != peer.id()).then(|| RaftMessage {
         region_id: region.id,
         from_peer: Some(peer),
         to_peer: Some(peer),

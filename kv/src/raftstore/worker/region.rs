@@ -58,7 +58,7 @@ impl RegionWorker {
                 (region_id, clear(&self.engine, &task), StoreMsg::Cleared { region_id })
             }
             RegionTask::Hash(task) => {
-                let (region_id, index) = (task.region.id, task.index);
+                let (region_id, index) = (task.region.id(), task.index);
                 let (hash, result) = match hash(&task) {
                     // Compactions may have dropped what counts: this time nothing is compared.
                     Ok(_) if self.engine.garbage_rule().safe_point > task.garbage.safe_point => return true,
@@ -73,7 +73,7 @@ impl RegionWorker {
             self.engine.fail(error);
             return false;
         }
-        let _ = self.stores[(region_id % self.stores.len() as u64) as usize].send(done);
+        let _ = self.stores[(region_id.get() % self.stores.len() as u64) as usize].send(done);
         true
     }
 }

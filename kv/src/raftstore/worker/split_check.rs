@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering;
 use ahash::AHashMap;
 use bytes::Bytes;
 use rutile_expr::background;
+use rutile_proto::ids::RegionId;
 use rutile_proto::metapb;
 use tokio::sync::mpsc::UnboundedReceiver;
 
@@ -24,7 +25,11 @@ use crate::raftstore::registry::data_range;
 const SHORT_READ_BYTES: u64 = 16 << 20;
 
 /// Looks at regions as the apply threads name them.
-pub(super) async fn run(ctx: Arc<StoreContext>, pd: Arc<dyn PdClient>, mut checks: UnboundedReceiver<u64>) {
+pub(super) async fn run(
+    ctx: Arc<StoreContext>,
+    pd: Arc<dyn PdClient>,
+    mut checks: UnboundedReceiver<RegionId>,
+) {
     // Region → its size when it was last read.
     let mut measured = AHashMap::new();
     while let Some(region_id) = checks.recv().await {
@@ -51,7 +56,7 @@ pub(super) async fn run(ctx: Arc<StoreContext>, pd: Arc<dyn PdClient>, mut check
             Ok(_) => {
                 measured.remove(&region_id);
             }
-            Err(error) => tracing::info!(region_id, ?error, "split by size has to wait"),
+            Err(error) => tracing::info!(%region_id, ?error, "split by size has to wait"),
         }
     }
 }
@@ -65,7 +70,7 @@ pub(super) fn middle(ctx: &StoreContext, region: &Arc<metapb::Region>) -> Result
 }
 
 /// A snapshot of the region if it may be too large.
-fn too_large(ctx: &StoreContext, region_id: u64, last_measured: u64) -> Option<RegionSnapshot> {
+fn too_large(ctx: &StoreContext, region_id: RegionId, last_measured: u64) -> Option<RegionSnapshot> {
     let handle = ctx.registry.get(region_id)?;
     let written = handle.unchecked_bytes.swap(0, Ordering::Relaxed);
     handle.checking.store(false, Ordering::Release);

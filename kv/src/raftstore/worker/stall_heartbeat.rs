@@ -39,11 +39,11 @@ fn heartbeats(ctx: &StoreContext, thread: usize) -> Vec<RaftMessage> {
     let mut messages = Vec::new();
     for handle in ctx.registry.all() {
         let state = handle.published();
-        let is_here = handle.region_id % ctx.rounds.len() as u64 == thread as u64;
+        let is_here = handle.region_id.get() % ctx.rounds.len() as u64 == thread as u64;
         if !is_here || !state.is_leader || handle.asleep.load(Ordering::Acquire) {
             continue;
         }
-        for to in state.region.peers.iter().filter(|to| to.id != handle.peer.id) {
+        for to in state.region.peers.iter().filter(|to| to.id() != handle.peer.id()) {
             let mut message = Message::default();
             message.set_msg_type(MessageType::MsgHeartbeat);
             (message.from, message.to, message.term) = (handle.peer.id, to.id, state.term);

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use dashmap::DashMap;
 use parking_lot::Mutex;
-use rutile_proto::ids::Timestamp;
+use rutile_proto::ids::{RegionId, Timestamp};
 use rutile_proto::{key::in_range, metapb};
 use smallvec::SmallVec;
 
@@ -46,7 +46,7 @@ struct RegionLocks {
 
 #[derive(Default)]
 struct Inner {
-    regions: DashMap<u64, Arc<Mutex<RegionLocks>>, ahash::RandomState>,
+    regions: DashMap<RegionId, Arc<Mutex<RegionLocks>>, ahash::RandomState>,
     bytes: AtomicUsize,
 }
 
@@ -59,7 +59,7 @@ pub struct MemoryLocks(Arc<Inner>);
 pub struct RegionView {
     inner: Arc<Inner>,
     locks: Option<Arc<Mutex<RegionLocks>>>,
-    region_id: u64,
+    region_id: RegionId,
     term: u64,
     version: u64,
 }
@@ -78,7 +78,7 @@ impl MemoryLocks {
     #[must_use]
     pub fn view(&self, region: &metapb::Region, term: u64) -> RegionView {
         let version = region.region_epoch.as_ref().map_or(0, |e| e.version);
-        let locks = self.0.regions.get(&region.id).map(|l| l.value().clone());
+        let locks = self.0.regions.get(&region.id()).map(|l| l.value().clone());
         if let Some(locks) = &locks {
             let mut state = locks.lock();
             if state.term < term {
@@ -94,11 +94,11 @@ impl MemoryLocks {
                 self.0.release(gone);
             }
         }
-        RegionView { inner: self.0.clone(), locks, region_id: region.id, term, version }
+        RegionView { inner: self.0.clone(), locks, region_id: region.id(), term, version }
     }
 
     /// Moves the locks of a region that this store leads in `term` to the regions that it was split into.
-    fn split(&self, region_id: u64, regions: &[Arc<metapb::Region>], term: u64) {
+    fn split(&self, region_id: RegionId, regions: &[Arc<metapb::Region>], term: u64) {
         let Some(parent) = self.0.regions.get(&region_id).map(|l| Arc::clone(l.value())) else { return };
         let mut parent = parent.lock();
         if parent.term != term {
@@ -106,7 +106,7 @@ impl MemoryLocks {
         }
         for region in regions {
             let version = region.region_epoch.as_ref().map_or(0, |e| e.version);
-            if region.id == region_id {
+            if region.id() == region_id {
                 parent.version = parent.version.max(version);
                 continue;
             }
@@ -116,13 +116,13 @@ impl MemoryLocks {
             parent.locks = kept;
             if !moved.is_empty() {
                 let state = RegionLocks { term: FIRST_TERM, version, locks: moved, closed_until: None };
-                self.0.regions.insert(region.id, Arc::new(Mutex::new(state)));
+                self.0.regions.insert(region.id(), Arc::new(Mutex::new(state)));
             }
         }
     }
 
     /// A region's locks hold no longer.
-    fn forget(&self, region_id: u64) {
+    fn forget(&self, region_id: RegionId) {
         if let Some((_, locks)) = self.0.regions.remove(&region_id) {
             let mut state = locks.lock();
             // Views that are still around must not add any.
@@ -155,7 +155,7 @@ impl RegionObserver for MemoryLocks {
                 self.split(*region_id, regions, *term);
             }
             RegionEvent::LostLeader { region, .. } | RegionEvent::Destroyed { region } => {
-                self.forget(region.id);
+                self.forget(region.id());
             }
             _ => {}
         }
@@ -347,7 +347,7 @@ mod tests {
         let right = Arc::new(metapb::Region { start_key: Bytes::from_static(b"m"), ..region(2, b"") });
         let split = |term| {
             let regions = vec![Arc::clone(&left), Arc::clone(&right)];
-            table.on_region_event(&RegionEvent::Split { region_id: 1, regions, term });
+            table.on_region_event(&RegionEvent::Split { region_id: RegionId(1), regions, term });
         };
         split(None);
         split(Some(8));
@@ -390,8 +390,8 @@ mod tests {
                 let parent = metapb::Region { end_key: bound(i + 1), ..parent };
                 let regions = vec![Arc::new(child), Arc::new(parent)];
                 let term = Some(FIRST_TERM);
-                table.on_region_event(&RegionEvent::Split { region_id: i, regions, term });
-                table.forget(i);
+                table.on_region_event(&RegionEvent::Split { region_id: RegionId(i), regions, term });
+                table.forget(RegionId(i));
             }
             finished.send(()).unwrap();
         });

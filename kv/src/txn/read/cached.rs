@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use rutile_proto::ids::RegionId;
 use rutile_proto::kvrpcpb::{Context, IsolationLevel};
 
 use super::replica::ReadScope;
@@ -14,7 +15,7 @@ use crate::txn::scheduler::Scheduler;
 
 /// A read of the leader that looks into memory first.
 pub struct KnownRead {
-    region_id: u64,
+    region_id: RegionId,
     /// What is known of the region, if it may be read now.
     known: Option<(Arc<VersionCache>, Arc<Flow>)>,
     /// Where it is worth to read a piece in.
@@ -61,7 +62,7 @@ impl Scheduler {
         if !is_plain {
             return Ok(None);
         }
-        let region_id = ctx.region_id;
+        let region_id = ctx.region_id();
         let Some(cache) = self.versions().get(region_id) else {
             return Ok(Some(KnownRead { region_id, known: None, unknown: None }));
         };
@@ -85,7 +86,7 @@ impl Scheduler {
         if let Some(Ok(snapshot)) = self.raft().try_snapshot(ctx)
             && let Err(error) = filling.read(&snapshot)
         {
-            tracing::warn!(region_id, %error, "versions cannot be read into memory");
+            tracing::warn!(%region_id, %error, "versions cannot be read into memory");
         }
     }
 }

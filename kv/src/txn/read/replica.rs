@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rutile_proto::errorpb;
-use rutile_proto::ids::Timestamp;
+use rutile_proto::ids::{RegionId, Timestamp};
 use rutile_proto::kvrpcpb::{self, Context, KeyRange, ReadIndexRequest, ReadIndexResponse};
 
 use super::encoded_bound;
@@ -52,9 +52,10 @@ fn only_key(range: &KeyRange) -> Option<Key> {
     is_point.then(|| Key::from_raw(&range.start_key))
 }
 
-fn not_ready(region_id: u64, reason: impl Into<String>) -> Error {
+fn not_ready(region_id: RegionId, reason: impl Into<String>) -> Error {
     let reason = reason.into();
-    let read_index_not_ready = Some(errorpb::ReadIndexNotReady { reason: reason.clone(), region_id });
+    let read_index_not_ready =
+        Some(errorpb::ReadIndexNotReady { reason: reason.clone(), region_id: region_id.get() });
     errorpb::Error { message: reason, read_index_not_ready, ..errorpb::Error::default() }.into()
 }
 
@@ -70,7 +71,7 @@ impl Scheduler {
             return self.stale_snapshot(ctx, options.ts);
         }
         if ctx.replica_read
-            && let Some(state) = self.raft().peer_state(ctx.region_id)
+            && let Some(state) = self.raft().peer_state(ctx.region_id())
             && !state.is_leader
         {
             return self.replica_snapshot(ctx, options, &scope, &state).await;
@@ -96,13 +97,13 @@ impl Scheduler {
         scope: &ReadScope<'_>,
         state: &PeerState,
     ) -> Result<RegionSnapshot> {
-        let region_id = ctx.region_id;
+        let region_id = ctx.region_id();
         // What is wrong with the request is said here already.
         self.raft().check(ctx)?;
         let leader = state.leader.ok_or_else(|| region_error::not_leader(region_id, None))?;
         let request = ReadIndexRequest {
             context: Some(Context {
-                region_id,
+                region_id: region_id.get(),
                 region_epoch: ctx.region_epoch,
                 peer: Some(leader),
                 isolation_level: ctx.isolation_level,
@@ -114,7 +115,7 @@ impl Scheduler {
             ranges: scope.ranges(),
         };
         let others = self.other_stores().ok_or_else(|| not_ready(region_id, "no way to the leader"))?;
-        let asked = tokio::time::timeout(ANSWER_MAX, others.read_index(leader.store_id, request)).await;
+        let asked = tokio::time::timeout(ANSWER_MAX, others.read_index(leader.store_id(), request)).await;
         let answer = match asked {
             Ok(Ok(answer)) => answer,
             failed => {
@@ -161,7 +162,7 @@ impl Scheduler {
             }
         }
         let snapshot = self.snapshot(&ctx).await?;
-        let region_id = snapshot.region().id;
+        let region_id = snapshot.region().id();
         let state = self.raft().peer_state(region_id);
         let state = state.ok_or_else(|| region_error::region_not_found(region_id))?;
         Ok(ReadIndexResponse { read_index: state.applied_index, ..ReadIndexResponse::default() })

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use dashmap::DashMap;
-use rutile_proto::ids::Timestamp;
+use rutile_proto::ids::{RegionId, Timestamp};
 use rutile_proto::{errorpb, kvrpcpb, metapb};
 
 use self::detached::Detached;
@@ -63,7 +63,7 @@ struct Inner {
     lock_wait: LockWait,
     memory_locks: MemoryLocks,
     /// By region: the term and epoch version since when `max_ts` is above every read served elsewhere.
-    max_ts_synced: DashMap<u64, (u64, u64), ahash::RandomState>,
+    max_ts_synced: DashMap<RegionId, (u64, u64), ahash::RandomState>,
     /// Versions needed only by reads below it may be gone.
     safe_point: AtomicU64,
     resolved: ResolvedTs,
@@ -85,7 +85,7 @@ impl RegionObserver for LockKeeper {
         let (scheduler, region) = (Scheduler(self.0.upgrade()?), region.clone());
         Some(Box::pin(async move {
             if let Err(error) = scheduler.replicate_locks(&region).await {
-                tracing::debug!(region_id = region.region_id, %error, "locks in memory are not handed over");
+                tracing::debug!(region_id = %region.region_id(), %error, "locks in memory are not handed over");
             }
         }))
     }
@@ -115,7 +115,7 @@ fn write_context(ctx: &kvrpcpb::Context, term: u64) -> kvrpcpb::Context {
 #[must_use]
 pub fn key_not_in_region(raw_key: &bytes::Bytes, region: &metapb::Region) -> errorpb::Error {
     errorpb::Error {
-        message: format!("key not in region {}", region.id),
+        message: format!("key not in region {}", region.id()),
         key_not_in_region: Some(errorpb::KeyNotInRegion {
             key: raw_key.clone(),
             region_id: region.id,
@@ -283,7 +283,7 @@ impl Scheduler {
             }
         }
         let view = self.0.memory_locks.view(snapshot.region(), snapshot.term());
-        let known = self.0.versions.get(ctx.region_id);
+        let known = self.0.versions.get(ctx.region_id());
         let known = known.filter(|known| self.0.raft.serves_from(ctx, &**known).is_some());
         let known = known.inspect(|known| known.enter(ctx));
         let reader = CommandReader::new(MvccReader::new(snapshot.clone()).knowing(known), view.clone());
@@ -406,12 +406,12 @@ impl Scheduler {
         let region = started.snapshot.region();
         let version = region.region_epoch.as_ref().map_or(0, |e| e.version);
         let leadership = (started.snapshot.term(), version);
-        if self.0.max_ts_synced.get(&region.id).is_some_and(|synced| *synced == leadership) {
+        if self.0.max_ts_synced.get(&region.id()).is_some_and(|synced| *synced == leadership) {
             return Ok(());
         }
         let fresh = self.needed_timestamp().await?;
         self.0.concurrency.update_max_ts(fresh);
-        self.0.max_ts_synced.insert(region.id, leadership);
+        self.0.max_ts_synced.insert(region.id(), leadership);
         Ok(())
     }
 }

@@ -19,7 +19,7 @@ use ahash::AHashMap;
 use dashmap::DashMap;
 use parking_lot::Mutex;
 use rutile_proto::errorpb;
-use rutile_proto::ids::Timestamp;
+use rutile_proto::ids::{RegionId, StoreId, Timestamp};
 use rutile_proto::kvrpcpb::{
     CheckLeaderRequest, CheckLeaderResponse, Context, LeaderInfo, ReadState, StoreSafeTsRequest,
 };
@@ -148,12 +148,12 @@ struct Fact {
 /// What is known of the regions of a store.
 #[derive(Default)]
 pub struct ResolvedTs {
-    trackers: Mutex<HashMap<u64, Arc<Tracker>>>,
-    facts: DashMap<u64, VecDeque<Fact>, ahash::RandomState>,
+    trackers: Mutex<HashMap<RegionId, Arc<Tracker>>>,
+    facts: DashMap<RegionId, VecDeque<Fact>, ahash::RandomState>,
 }
 
 impl ResolvedTs {
-    fn learn(&self, region_id: u64, fact: Fact) {
+    fn learn(&self, region_id: RegionId, fact: Fact) {
         let mut facts = self.facts.entry(region_id).or_default();
         facts.retain(|known| known.version >= fact.version);
         let newer = |known: &Fact| known.version == fact.version && known.ts < fact.ts;
@@ -168,7 +168,7 @@ impl ResolvedTs {
     /// What a peer may serve. Zero: nothing.
     fn safe_ts(&self, state: &PeerState) -> Timestamp {
         let version = version_of(&state.region);
-        let Some(facts) = self.facts.get(&state.region.id) else { return Timestamp::ZERO };
+        let Some(facts) = self.facts.get(&state.region.id()) else { return Timestamp::ZERO };
         let holds = |fact: &&Fact| fact.version == version && fact.applied_index <= state.applied_index;
         facts.iter().rev().find(holds).map_or(Timestamp::ZERO, |fact| fact.ts)
     }
@@ -190,8 +190,8 @@ struct Candidate {
 }
 
 impl Candidate {
-    fn info(&self, store_id: u64, with_state: bool) -> LeaderInfo {
-        let own = self.state.region.peers.iter().find(|peer| peer.store_id == store_id);
+    fn info(&self, store_id: StoreId, with_state: bool) -> LeaderInfo {
+        let own = self.state.region.peers.iter().find(|peer| peer.store_id() == store_id);
         LeaderInfo {
             region_id: self.state.region.id,
             peer_id: own.map_or(0, |peer| peer.id),
@@ -203,9 +203,9 @@ impl Candidate {
     }
 
     /// Whether these stores and this one are enough to say that nobody else leads.
-    fn has_quorum(&self, store_id: u64, agreed: &[u64]) -> bool {
+    fn has_quorum(&self, store_id: StoreId, agreed: &[StoreId]) -> bool {
         let peers = &self.state.region.peers;
-        let agrees = |peer: &metapb::Peer| peer.store_id == store_id || agreed.contains(&peer.store_id);
+        let agrees = |peer: &metapb::Peer| peer.store_id() == store_id || agreed.contains(&peer.store_id());
         if peers.iter().any(|peer| matches!(peer.role(), PeerRole::IncomingVoter | PeerRole::DemotingVoter)) {
             return peers.iter().all(agrees);
         }
@@ -253,7 +253,7 @@ impl Scheduler {
                 applied_index: candidate.state.applied_index,
                 ts: candidate.resolved,
             };
-            self.resolved().learn(candidate.state.region.id, fact);
+            self.resolved().learn(candidate.state.region.id(), fact);
         }
         self.ask_followers(&confirmed, true).await;
         if !unread.is_empty() {
@@ -270,20 +270,20 @@ impl Scheduler {
         let mut trackers = self.resolved().trackers.lock();
         let mut here = ahash::AHashSet::new();
         for (region, leads) in self.raft().regions() {
-            here.insert(region.id);
+            here.insert(region.id());
             if !leads {
-                if trackers.remove(&region.id).is_some() {
-                    self.raft().watch_locks(region.id, None);
+                if trackers.remove(&region.id()).is_some() {
+                    self.raft().watch_locks(region.id(), None);
                 }
                 continue;
             }
             // The applied index comes after the writes in flight and before the locks.
-            let Some(state) = self.raft().peer_state(region.id) else { continue };
+            let Some(state) = self.raft().peer_state(region.id()) else { continue };
             if !state.is_leader || state.merging || state.applied_term != state.term {
                 continue;
             }
             let version = version_of(&state.region);
-            let tracker = trackers.get(&region.id);
+            let tracker = trackers.get(&region.id());
             let tracker = tracker.filter(|t| (t.term, t.version) == (state.term, version));
             match tracker.map(|tracker| (tracker, tracker.smallest())) {
                 Some((_, Some(smallest))) => {
@@ -294,7 +294,7 @@ impl Scheduler {
                         || Arc::new(Tracker { term: state.term, version, known: Mutex::default() }),
                         |(tracker, _)| Arc::clone(tracker),
                     );
-                    trackers.insert(region.id, Arc::clone(&tracker));
+                    trackers.insert(region.id(), Arc::clone(&tracker));
                     unread.push((state.region, tracker));
                 }
                 _ => {}
@@ -308,13 +308,13 @@ impl Scheduler {
     /// Reads the locks of a region while changes are kept.
     fn read_locks(&self, region: &metapb::Region, tracker: &Arc<Tracker>) {
         tracker.begin();
-        if !self.raft().watch_locks(region.id, Some(Arc::clone(tracker) as Arc<dyn LockWatch>)) {
+        if !self.raft().watch_locks(region.id(), Some(Arc::clone(tracker) as Arc<dyn LockWatch>)) {
             return;
         }
         let ctx = Context {
             region_id: region.id,
             region_epoch: region.region_epoch,
-            peer: region.peers.iter().find(|p| p.store_id == self.raft().store_id()).copied(),
+            peer: region.peers.iter().find(|p| p.store_id() == self.raft().store_id()).copied(),
             ..Context::default()
         };
         let read = || -> Option<AHashMap<Box<[u8]>, Timestamp>> {
@@ -341,7 +341,7 @@ impl Scheduler {
     async fn confirm(&self, candidates: Vec<Candidate>) -> Vec<Candidate> {
         let store_id = self.raft().store_id();
         let still = |candidate: &Candidate, lease: bool| {
-            let now = self.raft().peer_state(candidate.state.region.id);
+            let now = self.raft().peer_state(candidate.state.region.id());
             now.is_some_and(|now| {
                 now.is_leader && now.term == candidate.state.term && (now.has_lease || !lease)
             })
@@ -351,19 +351,23 @@ impl Scheduler {
         let agreed = self.ask_followers(&doubtful, false).await;
         let none = Vec::new();
         confirmed.extend(doubtful.into_iter().filter(|candidate| {
-            let agreed = agreed.get(&candidate.state.region.id).unwrap_or(&none);
+            let agreed = agreed.get(&candidate.state.region.id()).unwrap_or(&none);
             candidate.has_quorum(store_id, agreed) && still(candidate, false)
         }));
         confirmed
     }
 
     /// Tells the stores of all followers; answers which of them agree about the leader, by region.
-    async fn ask_followers(&self, candidates: &[Candidate], with_state: bool) -> HashMap<u64, Vec<u64>> {
+    async fn ask_followers(
+        &self,
+        candidates: &[Candidate],
+        with_state: bool,
+    ) -> HashMap<RegionId, Vec<StoreId>> {
         let own = self.raft().store_id();
-        let mut by_store: HashMap<u64, Vec<LeaderInfo>> = HashMap::new();
+        let mut by_store: HashMap<StoreId, Vec<LeaderInfo>> = HashMap::new();
         for candidate in candidates {
-            for peer in candidate.state.region.peers.iter().filter(|peer| peer.store_id != own) {
-                by_store.entry(peer.store_id).or_default().push(candidate.info(own, with_state));
+            for peer in candidate.state.region.peers.iter().filter(|peer| peer.store_id() != own) {
+                by_store.entry(peer.store_id()).or_default().push(candidate.info(own, with_state));
             }
         }
         let Some(others) = self.other_stores() else { return HashMap::new() };
@@ -372,10 +376,10 @@ impl Scheduler {
             let answer = tokio::time::timeout(CALL_TIMEOUT, others.check_leader(store_id, request)).await;
             (store_id, answer.ok().and_then(std::result::Result::ok).unwrap_or_default())
         };
-        let mut agreed: HashMap<u64, Vec<u64>> = HashMap::new();
+        let mut agreed: HashMap<RegionId, Vec<StoreId>> = HashMap::new();
         for (store_id, answer) in futures::future::join_all(by_store.into_iter().map(ask)).await {
             for region_id in answer.regions {
-                agreed.entry(region_id).or_default().push(store_id);
+                agreed.entry(RegionId(region_id)).or_default().push(store_id);
             }
         }
         agreed
@@ -386,8 +390,8 @@ impl Scheduler {
     pub fn check_leader(&self, req: &CheckLeaderRequest) -> CheckLeaderResponse {
         let mut response = CheckLeaderResponse { ts: req.ts, ..CheckLeaderResponse::default() };
         for info in &req.regions {
-            let Some(state) = self.raft().peer_state(info.region_id) else { continue };
-            if state.term == info.term && state.leader.is_some_and(|leader| leader.id == info.peer_id) {
+            let Some(state) = self.raft().peer_state(info.region_id()) else { continue };
+            if state.term == info.term && state.leader.is_some_and(|leader| leader.id() == info.peer_id()) {
                 response.regions.push(info.region_id);
             }
             if let Some(read) = &info.read_state {
@@ -396,7 +400,7 @@ impl Scheduler {
                     applied_index: read.applied_index,
                     ts: Timestamp(read.safe_ts),
                 };
-                self.resolved().learn(info.region_id, fact);
+                self.resolved().learn(info.region_id(), fact);
             }
         }
         response
@@ -405,14 +409,18 @@ impl Scheduler {
     /// What this peer has at `ts`, if nothing at or below it can change any more.
     pub fn stale_snapshot(&self, ctx: &Context, ts: Timestamp) -> Result<RegionSnapshot> {
         self.raft().check(ctx)?;
-        let state = self.raft().peer_state(ctx.region_id);
+        let state = self.raft().peer_state(ctx.region_id());
         let safe_ts = state.as_ref().map_or(Timestamp::ZERO, |state| self.resolved().safe_ts(state));
         if ts > safe_ts {
-            let region_id = ctx.region_id;
+            let region_id = ctx.region_id();
             let peer_id = ctx.peer.map_or(0, |peer| peer.id);
             return Err(Error::from(errorpb::Error {
                 message: format!("region {region_id} is resolved up to {safe_ts} here, not {ts}"),
-                data_is_not_ready: Some(errorpb::DataIsNotReady { region_id, peer_id, safe_ts: safe_ts.0 }),
+                data_is_not_ready: Some(errorpb::DataIsNotReady {
+                    region_id: region_id.get(),
+                    peer_id,
+                    safe_ts: safe_ts.0,
+                }),
                 ..errorpb::Error::default()
             }));
         }
@@ -430,7 +438,7 @@ impl Scheduler {
         let regions = self.raft().regions();
         let states = regions.iter().filter(|(region, _)| overlaps(region));
         let safe = states.map(|(region, _)| {
-            let state = self.raft().peer_state(region.id);
+            let state = self.raft().peer_state(region.id());
             state.map_or(Timestamp::ZERO, |state| self.resolved().safe_ts(&state))
         });
         safe.min().map_or(0, |ts| ts.0)
@@ -508,15 +516,15 @@ mod tests {
             merging: false,
         };
         let fact = |version, applied_index, ts| Fact { version, applied_index, ts: Timestamp(ts) };
-        known.learn(1, fact(1, 10, 100));
-        known.learn(1, fact(1, 20, 200));
+        known.learn(RegionId(1), fact(1, 10, 100));
+        known.learn(RegionId(1), fact(1, 20, 200));
         assert_eq!(known.safe_ts(&state(1, 9)), Timestamp::ZERO);
         assert_eq!(known.safe_ts(&state(1, 19)), Timestamp(100));
         assert_eq!(known.safe_ts(&state(1, 20)), Timestamp(200));
-        known.learn(1, fact(1, 15, 150));
+        known.learn(RegionId(1), fact(1, 15, 150));
         assert_eq!(known.safe_ts(&state(1, 20)), Timestamp(200), "it does not go back");
         assert_eq!(known.safe_ts(&state(2, 20)), Timestamp::ZERO, "split or merged since");
-        known.learn(1, fact(2, 30, 300));
+        known.learn(RegionId(1), fact(2, 30, 300));
         assert_eq!(known.safe_ts(&state(1, 99)), Timestamp::ZERO);
         assert_eq!(known.safe_ts(&state(2, 30)), Timestamp(300));
     }
@@ -544,11 +552,20 @@ mod tests {
             Candidate { state, resolved: Timestamp(1) }
         };
         use PeerRole::{DemotingVoter, IncomingVoter, Learner, Voter};
-        assert!(candidate(&[Voter]).has_quorum(1, &[]));
-        assert!(!candidate(&[Voter, Voter]).has_quorum(1, &[]));
-        assert!(candidate(&[Voter, Voter, Voter]).has_quorum(1, &[3]));
-        assert!(!candidate(&[Voter, Voter, Voter, Learner]).has_quorum(1, &[4]), "a learner has no vote");
-        assert!(!candidate(&[Voter, Voter, DemotingVoter, IncomingVoter]).has_quorum(1, &[2, 3]));
-        assert!(candidate(&[Voter, Voter, DemotingVoter, IncomingVoter]).has_quorum(1, &[2, 3, 4]));
+        assert!(candidate(&[Voter]).has_quorum(StoreId(1), &[]));
+        assert!(!candidate(&[Voter, Voter]).has_quorum(StoreId(1), &[]));
+        assert!(candidate(&[Voter, Voter, Voter]).has_quorum(StoreId(1), &[StoreId(3)]));
+        assert!(
+            !candidate(&[Voter, Voter, Voter, Learner]).has_quorum(StoreId(1), &[StoreId(4)]),
+            "a learner has no vote"
+        );
+        assert!(
+            !candidate(&[Voter, Voter, DemotingVoter, IncomingVoter])
+                .has_quorum(StoreId(1), &[StoreId(2), StoreId(3)])
+        );
+        assert!(
+            candidate(&[Voter, Voter, DemotingVoter, IncomingVoter])
+                .has_quorum(StoreId(1), &[StoreId(2), StoreId(3), StoreId(4)])
+        );
     }
 }

@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
+use rutile_proto::ids::RegionId;
 use rutile_proto::kvrpcpb::*;
 
 use super::{Script, b, mutation, prewrite_request};
@@ -131,12 +132,12 @@ impl History {
                 0 if self.open.len() < 3 => self.prewrite().await,
                 0..=1 => self.end_one().await,
                 2 if step % 20 == 0 => {
-                    let cache = self.script.txns.versions().get(0);
+                    let cache = self.script.txns.versions().get(RegionId::UNSET);
                     *self.script.kv.fills.lock() = cache.filter(|_| self.random.random_bool(0.5));
                 }
                 3 if step % 10 == 0 => {
                     // What changes between the snapshot and the end of a long read.
-                    if let Some(cache) = self.script.txns.versions().get(0)
+                    if let Some(cache) = self.script.txns.versions().get(RegionId::UNSET)
                         && let Some(filling) = cache.fill(Vec::new())
                     {
                         let snapshot = self.script.kv.snapshot_now();

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use prost::Message as _;
 use raft::eraftpb;
+use rutile_proto::ids::RegionId;
 use rutile_proto::metapb;
 use rutile_proto::raft_serverpb::{PeerState, RaftApplyState, RaftSnapshotData, RegionLocalState};
 
@@ -39,7 +40,7 @@ pub struct SnapshotSource {
 
 impl SnapshotSource {
     /// A snapshot of a region as it is applied now, and its raft form. `None` if the region is not there or is about to be merged.
-    pub(crate) fn take(engine: &Engine, region_id: u64) -> Result<Option<(Self, eraftpb::Snapshot)>> {
+    pub(crate) fn take(engine: &Engine, region_id: RegionId) -> Result<Option<(Self, eraftpb::Snapshot)>> {
         let snapshot = Arc::new(engine.snapshot());
         let state = snapshot.get(Cf::Raft, &keys::region_state(region_id))?;
         let applied = snapshot.get(Cf::Raft, &keys::apply_state(region_id))?;

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::{Buf, Bytes};
 use prost::Message as _;
 use raft::eraftpb;
+use rutile_proto::ids::RegionId;
 use rutile_proto::raft_serverpb::{RaftMessage, RaftSnapshotData};
 
 use super::{END, VERSION};
@@ -23,7 +24,7 @@ pub(crate) struct SnapshotFiles {
 
 impl SnapshotFiles {
     /// Of a snapshot of a region at an index and term.
-    pub(crate) fn new(engine: &Engine, region_id: u64, index: u64, term: u64) -> Self {
+    pub(crate) fn new(engine: &Engine, region_id: RegionId, index: u64, term: u64) -> Self {
         Self { dir: dir(engine), stem: format!("{region_id}-{term}-{index}") }
     }
 
@@ -84,7 +85,7 @@ pub fn receive(
     if data.version != VERSION {
         return Err(format!("a snapshot of version {}, not {VERSION}", data.version));
     }
-    let files = SnapshotFiles::new(engine, message.region_id, metadata.index, metadata.term);
+    let files = SnapshotFiles::new(engine, message.region_id(), metadata.index, metadata.term);
     std::fs::create_dir_all(&files.dir).map_err(|e| e.to_string())?;
     let unique = NEXT.fetch_add(1, Ordering::Relaxed);
     let temporary = |cf: Cf| files.dir.join(format!("{}.{}.{unique}.tmp", files.stem, cf.name()));
