@@ -11,13 +11,13 @@ use rutile_error::Result;
 use rutile_error::panic::contained;
 use rutile_monitor::statements::{PlanSample, Summary, Totals};
 use rutile_net::now_ms;
-use rutile_proto::ids::StoreId;
 use serde::{Deserialize, Serialize};
 
 use crate::Console;
-use crate::heat::Spot;
 use crate::history::{Cost, PERIODS, Sample};
-use crate::survey::{Survey, briefly};
+use crate::key_samples::Spot;
+use crate::survey::Survey;
+use crate::timeout::briefly;
 
 const TICK_S: u64 = PERIODS[0].slot_s;
 /// A description is written again after so long, or when its plan has changed.
@@ -171,7 +171,7 @@ async fn add_stores(sample: &mut Sample, survey: &Survey, client: &Client) {
         .map
         .stores
         .iter()
-        .filter_map(|store| StoreId::new(store.store.id))
+        .filter_map(|store| store.store.id.if_set())
         .filter(|_| client.has(Feature::KeySamples));
     let asked: Vec<_> = stores.map(|store| briefly(client.take_key_samples(store))).collect();
     let keys = futures::future::join_all(asked).await.into_iter().flatten().flatten();

@@ -11,8 +11,8 @@ use super::encoding::{RawApi, RawValue};
 use super::{Error, Result};
 use crate::engine::{Cf, IterOptions};
 use crate::raftstore::{Modify, RaftKv, RegionSnapshot, WriteData};
-use crate::txn::detached::Detached;
-use crate::txn::latch::{LatchGuard, Latches};
+use crate::txn::lock_manager::latch::{LatchGuard, Latches};
+use crate::txn::scheduler::detached::Detached;
 
 /// Scans of more pairs than this leave the async threads.
 const INLINE_SCAN_LIMIT: usize = 512;
@@ -59,7 +59,7 @@ fn system_clock() -> u64 {
 
 fn key_not_in_region(key: &Bytes, region: &metapb::Region) -> Error {
     errorpb::Error {
-        message: format!("key not in region {}", region.id),
+        message: format!("key not in region {}", region.id()),
         key_not_in_region: Some(errorpb::KeyNotInRegion {
             key: key.clone(),
             region_id: region.id,

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use crate::support::nodes::{Nodes, lock_request};
 use rutile_kv::config::Span;
 use rutile_kv::metrics;
-use rutile_kv::txn::deadlock::key_hash;
+use rutile_kv::txn::lock_manager::deadlock::key_hash;
 use rutile_proto::deadlock::DeadlockRequest;
 use rutile_proto::deadlock::deadlock_client::DeadlockClient;
 use rutile_proto::ids::Timestamp;
@@ -148,7 +148,7 @@ async fn tell_forged(nodes: &Nodes, wait: &WaitForEntry, known: &tokio::sync::No
     };
     loop {
         let (leader, _) = nodes.wait_leader("a").await;
-        let address = nodes.pd.address_of(nodes.nodes[leader].store_id());
+        let address = nodes.pd.address_of(nodes.nodes[leader].store_id().get());
         let mut client = DeadlockClient::connect(format!("http://{address}")).await.unwrap();
         let (forged, probe) = (wait.clone(), probe.clone());
         let told = async_stream::stream! {

@@ -5,12 +5,13 @@ use raft::eraftpb::Entry;
 use rutile_proto::import_sstpb::SstMeta;
 use rutile_proto::raft_serverpb::IngestCommand;
 
-use super::{Applier, Callback, Delegate};
+use super::{Applier, Delegate};
 use crate::engine::{Error, Result};
 use crate::metrics;
 use crate::raftstore::command::{self, Command};
-use crate::raftstore::ingest::{self, Ingested};
+use crate::raftstore::messages::Callback;
 use crate::raftstore::messages::StoreMsg;
+use crate::raftstore::storage::ingest::{self, Ingested};
 
 impl Applier {
     /// Whether this store has the files of an entry. What was applied before is written then: files go beneath whatever is written later.
@@ -30,15 +31,15 @@ impl Applier {
         let delegate = self.write_effects(delegate)?;
         let missing = ingest.files.iter().find_map(|meta| ingest::check_file(&self.engine, meta).err());
         let Some(error) = missing else { return Some((delegate, true)) };
-        let region_id = delegate.region.id;
+        let region_id = delegate.region.id();
         if delegate.region.peers.len() == 1 {
             // Nobody else can have it.
             self.failed = true;
             self.engine.fail(Error::Corruption(format!("region {region_id}: {error}")));
             return None;
         }
-        tracing::info!(region_id, %error, "needs a snapshot");
-        let store = &self.stores[(region_id % self.stores.len() as u64) as usize];
+        tracing::info!(%region_id, %error, "needs a snapshot");
+        let store = &self.stores[(region_id.get() % self.stores.len() as u64) as usize];
         let _ = store.send(StoreMsg::NeedsSnapshot { region_id });
         Some((delegate, false))
     }
@@ -79,7 +80,7 @@ impl Applier {
         self.engine.ingest(&files)?;
         edge!("raftstore::ingest::after");
         metrics::FILES_INGESTED.inc_by(files.len() as u64);
-        self.ingested.add(Ingested { region_id: delegate.region.id, index, files });
+        self.ingested.add(Ingested { region_id: delegate.region.id(), index, files });
         Ok(())
     }
 }

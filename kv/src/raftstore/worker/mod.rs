@@ -2,13 +2,16 @@
 
 mod consistency;
 pub(super) mod disk;
-pub(super) mod log_gc;
-pub(super) mod pd;
-mod pulse;
+pub(super) mod ingest_gc;
+pub(crate) mod log_gc;
+pub(crate) mod pd;
+pub(crate) mod region;
 mod split_check;
+mod stall_heartbeat;
 
 use std::sync::Arc;
 
+use rutile_proto::ids::RegionId;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::task::JoinHandle;
 
@@ -27,7 +30,7 @@ impl Workers {
         ctx: &Arc<StoreContext>,
         pd: &Arc<dyn PdClient>,
         events: UnboundedReceiver<PdEvent>,
-        size_checks: UnboundedReceiver<u64>,
+        size_checks: UnboundedReceiver<RegionId>,
         start_time_s: u32,
     ) -> Result<Self> {
         let tasks = vec![
@@ -36,7 +39,7 @@ impl Workers {
             tokio::spawn(split_check::run(Arc::clone(ctx), Arc::clone(pd), size_checks)),
             tokio::spawn(log_gc::run(Arc::clone(ctx))),
             tokio::spawn(disk::run(Arc::clone(ctx))),
-            tokio::spawn(pulse::run(Arc::clone(ctx))),
+            tokio::spawn(stall_heartbeat::run(Arc::clone(ctx))),
             tokio::spawn(consistency::run(Arc::clone(ctx))),
         ];
         Ok(Self { tasks })
