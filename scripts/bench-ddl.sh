@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# Changes of a table with many rows, on Rutile's playground beside a MySQL server given as MYSQL_PEER=host:port (root, no password).
-# Prints a Markdown table of seconds, and what an index costs a load that runs beside it.
+# Benchmarks DDL on a large table: the Rutile playground against the MySQL server at MYSQL_PEER=host:port
+# (root, no password). Prints a Markdown table of seconds, and the impact of ADD INDEX on a concurrent
+# workload.
 #   BENCH_ROWS=1000000  BENCH_SECONDS=10  RUTILE_BIN=…
 set -euo pipefail
 # shellcheck source=scripts/bench-lib.sh
@@ -18,9 +19,9 @@ prepare() { # port
 }
 
 timed() { # port statement
-  local begun; begun=$(date +%s%N)
+  local start_ns; start_ns=$(date +%s%N)
   query "$1" "$2" >/dev/null
-  echo "$(($(date +%s%N) - begun))"
+  echo "$(($(date +%s%N) - start_ns))"
 }
 
 load() { # port
@@ -55,13 +56,13 @@ CHANGES
 port=${ports[0]}
 query "$port" 'CREATE DATABASE sbtest'
 load "$port" prepare >/dev/null
-alone=$(load "$port" run | transactions)
+before_tps=$(load "$port" run | transactions)
 query "$port" 'ALTER TABLE ddl.t DROP INDEX a, DROP INDEX b'
 touch "$work/adding"
 (while [ -e "$work/adding" ]; do query "$port" 'ALTER TABLE ddl.t ADD INDEX a (a); ALTER TABLE ddl.t DROP INDEX a'; done) >/dev/null &
-beside=$(load "$port" run | transactions)
+during_tps=$(load "$port" run | transactions)
 rm "$work/adding"
 wait $!
 after=$(load "$port" run | transactions)
 echo
-echo "sysbench read_write, 4 threads: $alone transactions/s alone, $beside while indexes are added to the other table without a pause, $after alone again"
+echo "sysbench read_write, 4 threads: $before_tps transactions/s before, $during_tps during continuous ADD INDEX on another table, $after after"

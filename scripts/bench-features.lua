@@ -1,4 +1,5 @@
--- sysbench events of scripts/bench-features.sh, one statement or one temporary table each: --event=plain|child|temporary
+-- sysbench events for scripts/bench-features.sh. Each event runs one INSERT or uses one temporary table:
+-- --event=plain|child|temporary
 
 sysbench.cmdline.options = { event = { "plain, child or temporary", "plain" } }
 

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# What applications use beyond plain rows, on Rutile's playground beside a MySQL server given as MYSQL_PEER=host:port (root, no
-# password): inserts with and without a foreign key, temporary tables, JSON, collations, windows. Prints a Markdown table per second.
+# Benchmarks SQL features: inserts with and without a foreign key, temporary tables, JSON, collations and
+# window functions. Compares the Rutile playground with the MySQL server at MYSQL_PEER=host:port (root, no
+# password) and prints a Markdown table of per-second rates.
 #   BENCH_SECONDS=10  BENCH_ROWS=1000000  RUTILE_BIN=…
 set -euo pipefail
 # shellcheck source=scripts/bench-lib.sh
@@ -34,12 +35,13 @@ events() { # port event threads
     awk '/total time:/ { t = $3 } /total number of events:/ { n = $5 } END { printf "%.0f", (t > 0 ? n / t : 0) }'
 }
 
-# Rows per second of a query that runs three times more over one connection, whose making costs more than some queries.
-scanned() { # port rows query
+# Prints the rows per second of a query. After a warm-up it runs three times on one connection, because
+# connecting costs more than some of the queries.
+scan_rate() { # port rows query
   query "$1" "$3" >/dev/null
-  local begun; begun=$(date +%s%N)
+  local start_ns; start_ns=$(date +%s%N)
   query "$1" "$3; $3; $3" >/dev/null
-  echo $((3 * $2 * 1000000000 / ($(date +%s%N) - begun)))
+  echo $((3 * $2 * 1000000000 / ($(date +%s%N) - start_ns)))
 }
 
 measure() { # port case
@@ -47,9 +49,9 @@ measure() { # port case
     "inserts, "*) events "$1" plain "${2//[^0-9]/}" ;;
     "inserts with a foreign key, "*) events "$1" child "${2//[^0-9]/}" ;;
     "temporary tables"*) events "$1" temporary 1 ;;
-    "members of JSON"*) scanned "$1" 10000 "SELECT SUM(doc->'\$.m500') FROM features.documents" ;;
-    "collation"*) scanned "$1" "$rows" "SELECT COUNT(*) FROM features.numbers WHERE word = 'ZURICH 77'" ;;
-    "window"*) scanned "$1" "$rows" "SELECT SUM(r), SUM(s) FROM (SELECT ROW_NUMBER() OVER w AS r, SUM(v) OVER w AS s
+    "JSON member"*) scan_rate "$1" 10000 "SELECT SUM(doc->'\$.m500') FROM features.documents" ;;
+    "collation"*) scan_rate "$1" "$rows" "SELECT COUNT(*) FROM features.numbers WHERE word = 'ZURICH 77'" ;;
+    "window"*) scan_rate "$1" "$rows" "SELECT SUM(r), SUM(s) FROM (SELECT ROW_NUMBER() OVER w AS r, SUM(v) OVER w AS s
       FROM features.numbers WINDOW w AS (PARTITION BY team ORDER BY v)) t" ;;
   esac
 }
@@ -70,8 +72,8 @@ inserts, 1 thread
 inserts with a foreign key, 1 thread
 inserts, 16 threads
 inserts with a foreign key, 16 threads
-temporary tables: made, filled with 10 rows, dropped
-members of JSON documents of 10 KB, rows
+temporary tables: create, insert 10 rows, drop
+JSON member extraction from 10 KB documents, rows
 collation compare, rows
 window over all rows, rows
 CASES

@@ -1,5 +1,5 @@
-# What the benchmark scripts share: a work folder, servers that end with the script, free ports. To be sourced.
-#   RUTILE_BIN=… names another binary than the one that was built last.
+# Helpers sourced by the benchmark scripts: a work directory, servers that stop on exit, and free ports.
+#   RUTILE_BIN=… overrides the binary; the default is the latest release build.
 target=${CARGO_TARGET_DIR:-$HOME/.cache/rutile/target}/release
 bin=${RUTILE_BIN:-$target/rutile}
 work=$(mktemp -d)
@@ -14,7 +14,7 @@ trap cleanup EXIT
 
 free_port() { python3 -c 'import socket; s = socket.socket(); s.bind(("127.0.0.1", 0)); print(s.getsockname()[1])'; }
 
-# wait_until WHAT COMMAND…: until the command succeeds, a minute at most.
+# wait_until WHAT COMMAND…: retries the command until it succeeds, for at most one minute.
 wait_until() {
   local what=$1; shift
   for _ in $(seq 600); do "$@" >/dev/null 2>&1 && return; sleep 0.1; done
@@ -33,7 +33,7 @@ run_in_background() { # log command…
   pids+=($!)
 }
 
-# Three members of the placement driver and three stores; their addresses are then in pd_addresses.
+# Starts three PD members and three stores, and sets pd_addresses.
 start_rutile_stores() {
   local n clients=() peers=() list=""
   for n in 1 2 3; do
@@ -65,12 +65,12 @@ END
 # Servers started so far, by name and port.
 names=(); ports=()
 
-# The server that somebody has running.
+# Adds the external MySQL server, if one is configured.
 add_mysql() {
   if [ -n "${MYSQL_PEER:-}" ]; then
     names+=(mysql); ports+=("${MYSQL_PEER##*:}")
   else
-    echo "SKIPPED: MySQL (give a server as MYSQL_PEER=host:port)" >&2
+    echo "SKIPPED: MySQL (set MYSQL_PEER=host:port)" >&2
   fi
 }
 
@@ -82,7 +82,7 @@ start_rutile() {
   names+=(rutile); ports+=("$port")
 }
 
-# Galera's copying of data fails as root.
+# Galera's state snapshot transfer fails when run as root.
 mariadb_user=$(id -un)
 [ "$mariadb_user" = root ] && mariadb_user=mysql && chmod 711 "$work"
 mariadb_options=(--no-defaults --user="$mariadb_user" --bind-address=127.0.0.1 --innodb-flush-log-at-trx-commit=1
@@ -105,12 +105,13 @@ start_mariadb() { # options…
   names+=(mariadb); ports+=("$port")
 }
 
-# compare_transactions CASES THREADS: a table of what sysbench counts in `measure PORT CASE THREADS` on each server.
+# compare_transactions CASES THREADS: runs `measure PORT CASE THREADS` on each server and prints a table of
+# sysbench transactions per second.
 compare_transactions() {
   local header rule name case t i line own best out tps ratio
   header="| case | threads |"; rule="|---|---|"
   for name in "${names[@]}"; do header+=" $name |"; rule+="---|"; done
-  echo "$header ratio to the better peer |"
+  echo "$header ratio to the fastest other server |"
   echo "$rule---|"
   for case in $1; do
     for t in $2; do

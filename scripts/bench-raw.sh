@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# Raw puts and gets over gRPC: three stores (and three members of the placement driver) beside three members of etcd, one after another
-# for each case, every put fsynced by a majority on both. Prints a Markdown table of operations per second and the 99th percentile in ms.
+# Benchmarks raw puts and gets over gRPC: three stores (with three PD members) against a three-member etcd
+# cluster. Each case runs on one system at a time, and both fsync every put on a majority. Prints a Markdown
+# table of operations per second and p99 latency in ms.
 #   BENCH_SECONDS=10  BENCH_CLIENTS="1 16 128"  BENCH_KEYS=100000  BENCH_BYTES=128  RUTILE_BIN=…
 set -euo pipefail
 # shellcheck source=scripts/bench-lib.sh

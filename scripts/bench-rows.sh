@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Many rows on Rutile's playground: scans from the engine and from kept blocks, by one thread; the memory of one large transaction.
+# Measures, on the Rutile playground, single-threaded scans from the storage engine and from the column cache,
+# and the memory usage of one large transaction.
 #   BENCH_ROWS=3000000  RUTILE_BIN=…
 set -euo pipefail
 # shellcheck source=scripts/bench-lib.sh
@@ -16,15 +17,15 @@ lines 1000000 180
 before=$(megabytes VmRSS)
 sql "BEGIN; LOAD DATA LOCAL INFILE '$work/rows' INTO TABLE b.written; COMMIT"
 sleep 10
-echo "A transaction of a million rows, $(du -m "$work/rows" | cut -f1) MB: $before MB before, $(megabytes VmHWM) MB at most, $(megabytes VmRSS) MB after."
+echo "A transaction of a million rows, $(du -m "$work/rows" | cut -f1) MB: $before MB before, $(megabytes VmHWM) MB peak, $(megabytes VmRSS) MB after."
 
 lines "$rows" 10
 sql "LOAD DATA LOCAL INFILE '$work/rows' INTO TABLE b.scanned; ANALYZE TABLE b.scanned" >/dev/null
 rate() {
-  sql "SET rutile_result_cache = OFF, rutile_scan_concurrency = 1, @begun = NOW(6); $1;
-    SELECT ROUND($rows / TIMESTAMPDIFF(MICROSECOND, @begun, NOW(6)), 1)" | tail -n 1
+  sql "SET rutile_result_cache = OFF, rutile_scan_concurrency = 1, @started = NOW(6); $1;
+    SELECT ROUND($rows / TIMESTAMPDIFF(MICROSECOND, @started, NOW(6)), 1)" | tail -n 1
 }
-printf '\n| million rows a second, one thread | first run | second | third |\n|---|---|---|---|\n'
+printf '\n| million rows per second, one thread | first run | second | third |\n|---|---|---|---|\n'
 for scan in 'SELECT COUNT(*) FROM b.scanned' 'SELECT g, SUM(v) FROM b.scanned WHERE v > 50000 GROUP BY g'; do
   echo "| \`$scan\` | $(rate "$scan") | $(rate "$scan") | $(rate "$scan") |"
 done

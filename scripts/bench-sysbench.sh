@@ -1,7 +1,9 @@
 #!/usr/bin/env bash
-# sysbench on Rutile's playground beside MariaDB and, with MYSQL_PEER=host:port (root, no password), a MySQL server:
-# the servers one after another for each case, every commit fsynced on each. Prints a Markdown table of transactions per second.
-# BENCH_NODES=3: a SQL server on three stores and three members of the placement driver, beside three nodes of MariaDB Galera.
+# Runs sysbench on the Rutile playground, MariaDB and, with MYSQL_PEER=host:port (root, no password), MySQL.
+# Each case runs on one server at a time, with every commit fsynced. Prints a Markdown table of transactions
+# per second.
+# BENCH_NODES=3 compares one SQL server, three stores and three PD members with a three-node MariaDB Galera
+# cluster.
 #   BENCH_SECONDS=10  BENCH_THREADS="1 16 64"  BENCH_CASES="…"  BENCH_TABLES=4  BENCH_ROWS=100000  RUTILE_BIN=…
 set -euo pipefail
 # shellcheck source=scripts/bench-lib.sh
@@ -24,7 +26,7 @@ start_rutile_cluster() {
 
 galera_size() { [ "$(query "$1" "SHOW STATUS LIKE 'wsrep_cluster_size'" | cut -f2)" = "$2" ]; }
 
-# Three nodes; the load goes to the first, as it goes to one SQL server.
+# Starts three nodes. The workload uses only the first, matching Rutile's single SQL server.
 start_galera() {
   local library=/usr/lib/galera/libgalera_smm.so n port first group list="" groups=()
   [ -e "$library" ] || { echo "SKIPPED: Galera is not installed" >&2; return; }
@@ -61,7 +63,7 @@ prepare() { # port
 case $nodes in
   1) start_rutile; start_mariadb ;;
   3) start_rutile_cluster; start_galera ;;
-  *) echo "BENCH_NODES is 1 or 3" >&2; exit 2 ;;
+  *) echo "BENCH_NODES must be 1 or 3" >&2; exit 2 ;;
 esac
 if [ "$nodes" = 1 ]; then add_mysql; fi
 for port in "${ports[@]}"; do prepare "$port"; done

@@ -1,13 +1,13 @@
 #!/usr/bin/env bash
-# TPC-C on Rutile's playground beside MariaDB, every commit fsynced. Prints a Markdown table of transactions per second, and fails when a
-# consistency condition does not hold on Rutile afterwards.
+# Runs TPC-C on the Rutile playground and MariaDB, with every commit fsynced. Prints a Markdown table of
+# transactions per second, and fails if Rutile violates a consistency condition afterwards.
 #   TPCC_WAREHOUSES=10  BENCH_SECONDS=20  BENCH_THREADS="16 64"  RUTILE_BIN=…
 set -euo pipefail
 # shellcheck source=scripts/bench-lib.sh
 source "$(dirname "$0")/bench-lib.sh"
 here=$(dirname "$0")/tpcc
 
-tpcc() { sysbench "$here/tpcc.lua" --warehouses="${TPCC_WAREHOUSES:-10}" --folder="$work" "$@"; }
+tpcc() { sysbench "$here/tpcc.lua" --warehouses="${TPCC_WAREHOUSES:-10}" --dir="$work" "$@"; }
 
 measure() { # port case threads
   tpcc --db-driver=mysql --mysql-host=127.0.0.1 --mysql-user=root --mysql-port="$1" --mysql-db=tpcc --mysql-ssl=off \

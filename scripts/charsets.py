@@ -1,26 +1,27 @@
 #!/usr/bin/env python3
-"""Observes which characters the bytes of MySQL's character sets stand for.
+"""Extracts the byte-to-character mappings of MySQL's character sets from a running server.
 
-usage: scripts/charsets.py HOST:PORT       (needs pymysql; the server gets temporary tables only, in a database that is dropped again)
+Usage: scripts/charsets.py HOST:PORT
+Requires pymysql. Creates only temporary tables, in a database that is dropped afterwards.
 
-Writes sql/expr/src/types/weights/charsets.bin; the format stands in sql/expr/src/types/codec.rs.
+Writes sql/expr/src/types/weights/charsets.bin; sql/expr/src/types/codec.rs documents the format.
 """
 import os, struct, sys
-from collations import DB, connect, gb18030_place, varint
+from collations import DB, connect, gb18030_index, varint
 
 OUT = os.path.join(os.path.dirname(__file__), "../sql/expr/src/types/weights/charsets.bin")
 BUILT_IN = "'binary', 'ascii', 'latin1', 'utf8mb3', 'utf8mb4', 'ucs2', 'utf16', 'utf16le', 'utf32'"
 
 
 def number(code):
-    """As `number` in codec.rs."""
+    """Maps a byte sequence to its code number. Must match codec.rs."""
     if len(code) == 4:
-        return (1 << 24) + gb18030_place(code)
+        return (1 << 24) + gb18030_index(code)
     return int.from_bytes(code, "big")
 
 
 def runs(pairs):
-    """Neighbouring pairs of bytes' number and character."""
+    """Groups (code, character) pairs into consecutive runs."""
     found = []
     for code, char in sorted(pairs):
         if found and code - found[-1][0] == char - found[-1][1] == found[-1][2]:
@@ -42,8 +43,8 @@ def encode(pairs):
     return out
 
 
-def observe(cursor, charset, char_bytes_max):
-    # Characters beyond the basic plane follow one another in gb18030; other sets have none of them.
+def extract(cursor, charset, char_bytes_max):
+    # Supplementary characters are contiguous in gb18030; the other character sets have none.
     cursor.execute(f"select n, hex(convert(c using {charset})) from ch where n < 0x10000 or n in (0x10000, 0x10ffff)")
     question = number(bytes.fromhex("3F"))
     written = {n: number(bytes.fromhex(code)) for n, code in cursor.fetchall() if code}
@@ -76,7 +77,7 @@ def main():
     cursor.execute(f"select character_set_name, maxlen from information_schema.character_sets where character_set_name not in ({BUILT_IN}) order by 1")
     archive = b""
     for charset, char_bytes_max in cursor.fetchall():
-        data = observe(cursor, charset, char_bytes_max)
+        data = extract(cursor, charset, char_bytes_max)
         archive += bytes([len(charset)]) + charset.encode() + struct.pack("<I", len(data)) + data
     cursor.execute(f"drop database {DB}")
     with open(OUT, "wb") as file:

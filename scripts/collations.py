@@ -1,9 +1,11 @@
 #!/usr/bin/env python3
-"""Observes how a MySQL server weighs characters and writes what its collations change of the common tables.
+"""Extracts collation weights from a running MySQL server, as tailorings of the base weight tables.
 
-usage: scripts/collations.py HOST:PORT     (needs pymysql; the server gets temporary tables only, in a database that is dropped again)
+Usage: scripts/collations.py HOST:PORT
+Requires pymysql. Creates only temporary tables, in a database that is dropped afterwards.
 
-Writes sql/expr/src/types/weights/tailorings.bin, whose format stands in sql/expr/src/types/tailoring.rs, and check.txt beside it for the tests.
+Writes sql/expr/src/types/weights/tailorings.bin, and check.txt in the same directory for the tests.
+sql/expr/src/types/tailoring.rs documents the format.
 """
 import collections, os, struct, sys
 import pymysql
@@ -11,7 +13,7 @@ import pymysql
 OUT = os.path.join(os.path.dirname(__file__), "../sql/expr/src/types/weights/tailorings.bin")
 CHECK = os.path.join(os.path.dirname(__file__), "../sql/expr/src/types/weights/check.txt")
 DB = "collations_observed"
-# Characters that contractions may consist of: letters of the alphabets that languages tailor, and the marks above them.
+# Candidate characters for contractions: letters of the tailored alphabets, and combining marks.
 SMALL = "n between 0x41 and 0x5a or n between 0x61 and 0x7a"
 LETTERS = SMALL + " or n between 0xc0 and 0x24f or n between 0x300 and 0x36f or n between 0x3040 and 0x30ff"
 
@@ -36,7 +38,7 @@ def connect(peer):
 
 
 def levels(key):
-    """The weights of a sort key, level by level."""
+    """Splits a sort key into the weights of each level."""
     weights = struct.unpack(f">{len(key) // 2}H", key)
     found = [[]]
     for weight in weights:
@@ -48,7 +50,7 @@ def levels(key):
 
 
 def tokens(weights):
-    """Weights one by one, implicit ones in pairs."""
+    """Splits weights into tokens: single weights, or pairs for implicit weights."""
     found, i = [], 0
     while i < len(weights):
         pair = 0xFB00 <= weights[i] and i + 1 < len(weights)
@@ -58,7 +60,7 @@ def tokens(weights):
 
 
 def mapped(rules, level, weights):
-    """What the remapping makes of a character's weights."""
+    """Applies the remapping rules to the weights of a character."""
     out = []
     for token in tokens(weights) if level == 0 else [(w,) for w in weights]:
         out += rules[level].get(token[0], (token[0],)) + token[1:]
@@ -66,7 +68,7 @@ def mapped(rules, level, weights):
 
 
 def infer(rows):
-    """The weights that change wherever they stand, as {old: new} for each level."""
+    """Infers the weights that are remapped in every context, as {old: new} for each level."""
     rules = []
     for level in range(3):
         votes = collections.defaultdict(collections.Counter)
@@ -85,7 +87,7 @@ def infer(rows):
 
 
 def ranges(rule):
-    """Neighbouring weights that move by the same distance: (low, high, new low, prefix)."""
+    """Groups adjacent weights that shift by the same offset: (low, high, new low, prefix)."""
     found = []
     for old, new in sorted(rule.items()):
         prefix, new = (new[0], new[1]) if len(new) == 2 else (0, new[0])
@@ -105,13 +107,14 @@ def varint(value):
 
 
 def units(weights, char_bytes_max):
-    """The weights of a character set of its own: two bytes each, the characters of single-byte sets one by one."""
+    """Splits non-Unicode weights into 16-bit units, one per byte for single-byte character sets."""
     step = 1 if char_bytes_max == 1 else 2
     return [int.from_bytes(weights[i:i + step].ljust(2, b"\0"), "big") for i in range(0, len(weights), step)]
 
 
 def czech_levels(key):
-    """The levels of latin2_czech_cs before the letter `a` at the key's end; the third one follows from the fourth."""
+    """Returns the levels of a latin2_czech_cs key without its trailing `a`. Level 3 is derived from level 4.
+    """
     first, second, _, fourth = (list(level[:-1]) for level in key[:-1].split(b"\1"))
     return [first, second, fourth]
 
@@ -142,7 +145,7 @@ def encode(moved, singles, contractions, before=0):
 
 def tailoring(cursor, name, base):
     key = lambda what, collation: f"weight_string({what} collate {collation})"
-    # Beyond the last assigned character a sample tells what is computed.
+    # Weights beyond the last assigned character are computed, so a sample is enough.
     cursor.execute(f"select n, {key('c', base)}, {key('c', name)} from ch where n < 0x2fb00 or n % 4096 = 5")
     rows = {n: (levels(old), levels(new)) for n, old, new in cursor.fetchall()}
     rules = infer(rows) if "0900" in name else [{}, {}, {}]
@@ -151,17 +154,17 @@ def tailoring(cursor, name, base):
     singles = {n: new for n, (old, new) in rows.items() if [mapped(exact, i, old[i]) for i in range(3)] != new[:3]}
     contractions = {}
 
-    def seek(parts, froms, more=""):
-        whole = f"concat({','.join(p + '.c' for p in parts)})"
-        apart = "concat(" + ",'\x01',".join(p + ".c" for p in parts) + ")"
-        cursor.execute(f"select {whole}, {key(whole, name)} from {froms} where {key(whole, name)} <> {key(apart, name)} {more}")
+    def find_contractions(parts, froms, more=""):
+        joined = f"concat({','.join(p + '.c' for p in parts)})"
+        separated = "concat(" + ",'\x01',".join(p + ".c" for p in parts) + ")"
+        cursor.execute(f"select {joined}, {key(joined, name)} from {froms} where {key(joined, name)} <> {key(separated, name)} {more}")
         return {text: levels(weights) for text, weights in cursor.fetchall()}
 
-    pairs = seek(["letter", "letter2"], "letter straight_join letter2")
+    pairs = find_contractions(["letter", "letter2"], "letter straight_join letter2")
     contractions.update(pairs)
     if "_ja_" not in name:
-        triples = seek(["small", "small2", "small3"], "small straight_join small2 straight_join small3")
-        contractions.update({t: w for t, w in triples.items() if known(contractions, singles, rows, t) != w})
+        triples = find_contractions(["small", "small2", "small3"], "small straight_join small2 straight_join small3")
+        contractions.update({t: w for t, w in triples.items() if predicted_weights(contractions, singles, rows, t) != w})
         heads = ",".join(cursor.connection.escape(t) for t in contractions if len(t) == 3) or "''"
         cursor.execute("drop temporary table if exists head")
         cursor.execute("create temporary table head (c varchar(3) collate utf8mb4_bin)")
@@ -169,13 +172,13 @@ def tailoring(cursor, name, base):
             cursor.execute("insert into head values " + ",".join(f"({h})" for h in heads.split(",")))
             cursor.execute(f"select concat(head.c, small.c), {key('concat(head.c, small.c)', name)} from head, small")
             quads = {text: levels(weights) for text, weights in cursor.fetchall()}
-            contractions.update({t: w for t, w in quads.items() if known(contractions, singles, rows, t) != w})
+            contractions.update({t: w for t, w in quads.items() if predicted_weights(contractions, singles, rows, t) != w})
     print(f"{name}: moved {[len(m) for m in moved]}, characters {len(singles)}, contractions {len(contractions)}", flush=True)
     return encode(moved, singles, contractions)
 
 
 def legacy(cursor, name, charset, char_bytes_max):
-    """A collation of a character set that is no Unicode one: the bytes are the weights where nothing else is said."""
+    """Extracts a non-Unicode collation. A character's weight defaults to its encoded bytes."""
     text, contractions = f"convert(c using {charset})", {}
     where = "n < 0x10000" if charset != "gb18030" else "n < 0x2fb00"
     if name == "latin2_czech_cs":
@@ -186,13 +189,13 @@ def legacy(cursor, name, charset, char_bytes_max):
         read = lambda weights: [units(weights, char_bytes_max)]
         if name == "cp1250_czech_cs":
             read = lambda weights: [[weights[0] << 8], [weights[1] << 8], []]
-    # A space at the end has no weight: it is one within a text.
+    # A trailing space has no weight, although a space inside a string does.
     cursor.execute(f"select n, hex({text}), {key('c')} from ch where {where} and n <> 0x20 and (n = 0x3f or {text} <> '?')")
     singles = {}
     for n, code, weights in cursor.fetchall():
         weights, code = read(weights), bytes.fromhex(code)
         if charset == "gb18030" and len(code) == 4:
-            code = (0xFF000000 + gb18030_place(code)).to_bytes(4, "big")
+            code = (0xFF000000 + gb18030_index(code)).to_bytes(4, "big")
         if weights != [units(code, char_bytes_max)]:
             singles[n] = weights + [[], []] if len(weights) == 1 else weights
     if "czech" in name:
@@ -204,18 +207,19 @@ def legacy(cursor, name, charset, char_bytes_max):
     return encode([[], [], []], singles, contractions, PINYIN if charset == "gb18030" else 0)
 
 
-def gb18030_place(code):
-    """The place of a character of four bytes among such."""
+def gb18030_index(code):
+    """Returns the linear index of a four-byte gb18030 character."""
     a, b, c, d = code
     return (((a - 0x81) * 10 + b - 0x30) * 126 + c - 0x81) * 10 + d - 0x30
 
 
-# What the weights of Han characters in gb18030_chinese_ci begin with.
+# Weight prefix of Han characters in gb18030_chinese_ci.
 PINYIN = 0xFFA0
 
 
-def known(contractions, singles, rows, text):
-    """The weights that follow from what is known: the longest contraction at each place, else the character."""
+def predicted_weights(contractions, singles, rows, text):
+    """Predicts the weights of `text` from the longest known contraction, or the character, at each position.
+    """
     out, at = [[], [], []], 0
     while at < len(text):
         length = next((n for n in (3, 2) if text[at:at + n] in contractions and len(text[at:at + n]) == n), 1)
@@ -226,8 +230,8 @@ def known(contractions, singles, rows, text):
     return out
 
 
-def observe(cursor):
-    """The changes of every collation that has some, by a name that serves all Unicode character sets."""
+def extract(cursor):
+    """Yields the tailoring of each collation, under a name shared by all Unicode character sets."""
     cursor.execute("select collation_name, character_set_name, maxlen from information_schema.collations join "
                    "information_schema.character_sets using (character_set_name) order by id")
     for name, charset, char_bytes_max in cursor.fetchall():
@@ -253,14 +257,15 @@ def folding(cursor, name):
     return encode([[], [], []], singles, {})
 
 
-# What uca.rs has whole tables of, or rules for.
+# Collations that uca.rs implements with full tables or built-in rules.
 BUILT_IN = ["utf8mb4_general_ci", "utf8mb4_unicode_ci", "utf8mb4_unicode_520_ci", "utf8mb4_0900_as_cs", "gb18030_unicode_520_ci", "tis620_thai_ci",
             "latin1_swedish_ci", "latin1_german1_ci", "latin1_danish_ci", "latin1_general_ci", "latin1_general_cs", "latin1_spanish_ci"]
 
 
 def check(cursor):
-    """Sums over the weights of some characters, and of pairs that may be contractions, for each collation: what the tests expect."""
-    # Weights of iteration marks in front of a text depend on what MySQL has compared before.
+    """Writes the expected test checksums: per collation, over sample characters and candidate contractions.
+    """
+    # The weights of leading iteration marks depend on MySQL's previous comparison, so they are excluded.
     cursor.execute("create temporary table some (name varchar(20), supplementary bool, text varchar(2) collate utf8mb4_bin) "
                    "select n name, n > 0xffff supplementary, c text from ch where crc32(n) % 512 = 0 and n not between 0xe0100 and 0xe01ef union all "
                    "select concat(p.n, ',', q.n), false, concat(p.c, q.c) from pair p, pair2 q where crc32(concat(p.n, ',', q.n)) % 512 = 0 "
@@ -280,7 +285,7 @@ def main():
     cursor = connect(sys.argv[1])
     check(cursor)
     archive = b""
-    for label, data in observe(cursor):
+    for label, data in extract(cursor):
         archive += bytes([len(label)]) + label.encode() + struct.pack("<I", len(data)) + data
     cursor.execute(f"drop database {DB}")
     with open(OUT, "wb") as file:

@@ -1,10 +1,12 @@
 #!/usr/bin/env python3
-"""Finds the numbers that MySQL's digests have for tokens, by asking a server, and writes sql/src/parser/digest_tokens.txt.
+"""Derives the token numbers of MySQL statement digests from a running server.
 
-    scripts/digest_tokens.py HOST PORT        (needs pymysql; user root without a password)
+Usage: scripts/digest_tokens.py HOST PORT
+Requires pymysql and a root user without a password. Writes sql/parser/src/text/digest_tokens.txt.
 
-A digest is the SHA-256 of the statement's tokens, each as a number of two bytes, names with their length and text behind it. The
-server tells the text and the hash of any statement: where the numbers of all tokens but one are known, trying finds that one.
+A digest is the SHA-256 of the statement's tokens. Each token is a two-byte number; an identifier is followed
+by its length and text. The server returns the digest text and hash of any statement, so if all tokens but one
+are known, the remaining number can be found by brute force.
 """
 import glob
 import hashlib
@@ -17,10 +19,10 @@ import sys
 import pymysql
 
 ROOT = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
-OUT = os.path.join(ROOT, "sql/src/parser/digest_tokens.txt")
+OUT = os.path.join(ROOT, "sql/parser/src/text/digest_tokens.txt")
 NUMBER_MAX = 1500
-# Signs whose number is that of their character.
-SIGNS = {**{sign: ord(sign) for sign in "(),.+-*/%^&~:@{};"}, "+=": ord("=")}
+# Punctuation tokens, whose number is their character code.
+PUNCTUATION = {**{sign: ord(sign) for sign in "(),.+-*/%^&~:@{};"}, "+=": ord("=")}
 TOKEN = re.compile(
     r"`([^`]*)`(?:@(?=`)| ?)|(\?, \.\.\.|\(\?\) /\* , \.\.\. \*/|\(\.\.\.\) /\* , \.\.\. \*/|IN \(\.\.\.\)|WITH ROLLUP|@(?=.)|[^ ]+) ?"
 )
@@ -30,8 +32,8 @@ JOIN_INDEX JOIN_ORDER JOIN_PREFIX JOIN_SUFFIX LOOSESCAN MATERIALIZATION MAX_EXEC
 NO_DERIVED_CONDITION_PUSHDOWN NO_GROUP_INDEX NO_HASH_JOIN NO_ICP NO_INDEX NO_INDEX_MERGE NO_JOIN_INDEX NO_MERGE NO_MRR
 NO_ORDER_INDEX NO_RANGE_OPTIMIZATION NO_SEMIJOIN NO_SKIP_SCAN ORDER_INDEX QB_NAME RESOURCE_GROUP SEMIJOIN SET_VAR SKIP_SCAN SUBQUERY
 """
-# Words that no case of ours has.
-MORE = """
+# Statements for keywords that the .slt cases do not cover.
+EXTRA_STATEMENTS = """
 select 1 where 1 and 2 && 3 or 4 xor 5 || 6
 select !1
 select 1 | 2, 1 & 2, 1 << 2, 1 >> 2, ~1, 1 <=> 2
@@ -117,7 +119,7 @@ select a -> '$.x', a ->> '$.y' from t
 
 
 def statements():
-    """Those of the SQL cases."""
+    """Yields the statements of the .slt cases."""
     for path in glob.glob(ROOT + "/sqllogictest/cases/**/*.slt", recursive=True):
         for case in open(path, errors="replace").read().split("\n\n"):
             lines = case.strip("\n").split("\n")
@@ -135,7 +137,7 @@ def tokens(text):
         elif m[2].isdigit():
             word = "column"
         else:
-            # The parser of hints has numbers of its own.
+            # The hint parser has its own token numbers.
             word = "+" + m[2] if in_hint and (m[2][0].isalpha() or m[2] == "=") else m[2]
         in_hint = word == "/*+" or in_hint and word != "*/"
         words.append(word)
@@ -146,7 +148,7 @@ def tokens(text):
 def hashed(words, names, numbers):
     out = b""
     for word, name in zip(words, names):
-        out += struct.pack("<H", SIGNS[word] if word in SIGNS else numbers[word])
+        out += struct.pack("<H", PUNCTUATION[word] if word in PUNCTUATION else numbers[word])
         if word in ("name", "name@"):
             out += struct.pack("<H", len(name.encode())) + name.encode()
         elif word == "column":
@@ -155,7 +157,7 @@ def hashed(words, names, numbers):
 
 
 def candidates(word, numbers, count):
-    """Numbers that nobody has; where several words are new, near those of their neighbours in the alphabet."""
+    """Returns unassigned numbers; with several unknown words, only those near alphabetical neighbors."""
     free = [number for number in range(1, NUMBER_MAX) if number not in numbers.values()]
     if count == 1 or count == 2 and word in ("/*+", "*/"):
         return free
@@ -168,17 +170,17 @@ def main():
     cursor = server.cursor()
     cursor.execute("SELECT WORD FROM information_schema.KEYWORDS")
     keywords = [word for (word,) in cursor.fetchall()]
-    asked = ["SELECT 1", "SELECT a", *MORE.strip().split("\n"), *statements()]
-    asked += [f"SELECT 1 AS {word}" for word in keywords] + [f"SELECT {word}" for word in keywords]
-    asked += [f"SELECT {word}(1)" for word in keywords] + [f"SELECT {word}()" for word in keywords]
-    asked += [f"SELECT /*+ {word}(t) */ 1" for word in HINTS.split()]
+    probes = ["SELECT 1", "SELECT a", *EXTRA_STATEMENTS.strip().split("\n"), *statements()]
+    probes += [f"SELECT 1 AS {word}" for word in keywords] + [f"SELECT {word}" for word in keywords]
+    probes += [f"SELECT {word}(1)" for word in keywords] + [f"SELECT {word}()" for word in keywords]
+    probes += [f"SELECT /*+ {word}(t) */ 1" for word in HINTS.split()]
     known = []
-    for sql in dict.fromkeys(asked):
+    for sql in dict.fromkeys(probes):
         try:
             cursor.execute("SELECT STATEMENT_DIGEST(%s), STATEMENT_DIGEST_TEXT(%s)", (sql, sql))
         except pymysql.MySQLError:
-            if sql in MORE.split("\n"):
-                print("refused:", sql, file=sys.stderr)
+            if sql in EXTRA_STATEMENTS.split("\n"):
+                print("rejected:", sql, file=sys.stderr)
             continue
         digest, text = cursor.fetchone()
         words, names = tokens(text)
@@ -191,19 +193,19 @@ def main():
                 numbers = {"SELECT": select, "?": value}
         if numbers:
             break
-    # First those with one word that is new, then those with up to three.
+    # Solve statements with one unknown word first, then those with up to three.
     for new_max in (1, 2, 3):
         found = True
         while found:
             found = False
             failed = {}
             for digest, words, names in known:
-                missing = sorted({word for word in words if word not in SIGNS and word not in numbers})
+                missing = sorted({word for word in words if word not in PUNCTUATION and word not in numbers})
                 if not 0 < len(missing) <= new_max or failed.get(missing[0], 0) > 3:
                     continue
-                for tried in itertools.product(*(candidates(word, numbers, len(missing)) for word in missing)):
-                    if hashed(words, names, {**numbers, **dict(zip(missing, tried))}) == digest:
-                        numbers.update(zip(missing, tried))
+                for guess in itertools.product(*(candidates(word, numbers, len(missing)) for word in missing)):
+                    if hashed(words, names, {**numbers, **dict(zip(missing, guess))}) == digest:
+                        numbers.update(zip(missing, guess))
                         found = True
                         break
                 else:
@@ -211,7 +213,7 @@ def main():
     right = wrong = 0
     unknown = set()
     for digest, words, names in known:
-        missing = {word for word in words if word not in SIGNS and word not in numbers}
+        missing = {word for word in words if word not in PUNCTUATION and word not in numbers}
         unknown |= missing
         right += not missing and hashed(words, names, numbers) == digest
         if not missing and hashed(words, names, numbers) != digest:

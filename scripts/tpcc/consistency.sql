@@ -1,4 +1,4 @@
--- The consistency conditions of TPC-C (clause 3.3.2), by their numbers: a line for each place where one does not hold.
+-- The TPC-C consistency conditions (clause 3.3.2). Returns one row per violation, with the condition number.
 -- Condition 11 holds only until the first delivery.
 SELECT 1, w_id FROM warehouse WHERE w_ytd <> (SELECT SUM(d_ytd) FROM district WHERE d_w_id = w_id);
 SELECT 2, d_w_id, d_id FROM district

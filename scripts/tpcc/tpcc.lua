@@ -1,23 +1,24 @@
--- TPC-C for sysbench, without keying and thinking times: `prepare` writes the tables as files, `run` does the five transactions in their mix.
-sysbench.cmdline.options = { warehouses = { "Number of warehouses", 10 }, folder = { "Where prepare writes the tables", "." } }
+-- TPC-C for sysbench, without keying and think times. `prepare` writes the tables to files; `run` executes
+-- the standard mix of the five transactions.
+sysbench.cmdline.options = { warehouses = { "Number of warehouses", 10 }, dir = { "Output directory for prepare", "." } }
 
 local ITEMS, DISTRICTS, CUSTOMERS, DELIVERED = 100000, 10, 3000, 2100
 local SYLLABLES = { [0] = "BAR", "OUGHT", "ABLE", "PRI", "PRES", "ESE", "ANTI", "CALLY", "ATION", "EING" }
 local random = sysbench.rand.uniform
 
 -- NURand of clause 2.1.6.
-local function skewed(a, low, high) return (bit.bor(random(0, a), random(low, high)) + 157) % (high - low + 1) + low end
+local function nurand(a, low, high) return (bit.bor(random(0, a), random(low, high)) + 157) % (high - low + 1) + low end
 local function last_name(n) return SYLLABLES[math.floor(n / 100)] .. SYLLABLES[math.floor(n / 10) % 10] .. SYLLABLES[n % 10] end
 
 function prepare()
   local files, letters, since = {}, sysbench.rand.string(string.rep("@", 1000000)), "2020-01-01 00:00:00"
-  local function text(least, most)
-    local at = random(1, #letters - most)
-    return letters:sub(at, at + random(least, most) - 1)
+  local function text(min_len, max_len)
+    local at = random(1, #letters - max_len)
+    return letters:sub(at, at + random(min_len, max_len) - 1)
   end
   local function address() return table.concat({ text(10, 20), text(10, 20), text(10, 20), text(2, 2), random(1000, 9999) .. "11111" }, "\t") end
   local function row(name, ...)
-    files[name] = files[name] or assert(io.open(sysbench.opt.folder .. "/" .. name .. ".tsv", "w"))
+    files[name] = files[name] or assert(io.open(sysbench.opt.dir .. "/" .. name .. ".tsv", "w"))
     files[name]:write(table.concat({ ... }, "\t"), "\n")
   end
   for i = 1, ITEMS do row("item", i, random(1, 10000), text(14, 24), random(100, 10000) / 100, text(26, 50)) end
@@ -31,7 +32,7 @@ function prepare()
     for d = 1, DISTRICTS do
       row("district", w, d, text(6, 10), address(), random(0, 2000) / 10000, 30000, CUSTOMERS + 1)
       for c = 1, CUSTOMERS do
-        row("customer", w, d, c, text(8, 16), "OE", last_name(c <= 1000 and c - 1 or skewed(255, 0, 999)), address(), text(16, 16), since,
+        row("customer", w, d, c, text(8, 16), "OE", last_name(c <= 1000 and c - 1 or nurand(255, 0, 999)), address(), text(16, 16), since,
           random(1, 10) == 1 and "BC" or "GC", 50000, random(0, 5000) / 10000, -10, 10, 1, 0, text(300, 500))
         row("history", w, d, c, w, d, since, 10, text(12, 24))
       end
@@ -51,7 +52,7 @@ end
 local connection
 local function run(statement, ...) return connection:query(statement:format(...)) end
 
--- The values of the row at this part of a result: 0.5 is its middle.
+-- Returns the row at a relative position in the result; 0.5 is the middle row.
 local function row_at(part, statement, ...)
   local rows = run(statement, ...)
   if not rows or rows.nrows == 0 then return nil end
@@ -60,20 +61,20 @@ local function row_at(part, statement, ...)
 end
 local function first(...) return row_at(0, ...) end
 
-local function other_than(w, percent)
+local function pick_warehouse(w, percent)
   local count = sysbench.opt.warehouses
   return count > 1 and random(1, 100) <= percent and (w - 1 + random(1, count - 1)) % count + 1 or w
 end
 
-local function some_customer(w, d)
-  if random(1, 100) > 60 then return skewed(1023, 1, CUSTOMERS) end
-  return row_at(0.5, "SELECT c_id FROM customer WHERE c_w_id = %d AND c_d_id = %d AND c_last = '%s' ORDER BY c_first", w, d, last_name(skewed(255, 0, 999)))
+local function pick_customer(w, d)
+  if random(1, 100) > 60 then return nurand(1023, 1, CUSTOMERS) end
+  return row_at(0.5, "SELECT c_id FROM customer WHERE c_w_id = %d AND c_d_id = %d AND c_last = '%s' ORDER BY c_first", w, d, last_name(nurand(255, 0, 999)))
 end
 
 local function new_order(w, d)
-  local c, lines, all_local = skewed(1023, 1, CUSTOMERS), {}, 1
+  local c, lines, all_local = nurand(1023, 1, CUSTOMERS), {}, 1
   for n = 1, random(5, 15) do
-    lines[n] = { item = skewed(8191, 1, ITEMS), from = other_than(w, 1), quantity = random(1, 10) }
+    lines[n] = { item = nurand(8191, 1, ITEMS), from = pick_warehouse(w, 1), quantity = random(1, 10) }
     if lines[n].from ~= w then all_local = 0 end
   end
   table.sort(lines, function(a, b) return a.item < b.item end)
@@ -95,27 +96,27 @@ local function new_order(w, d)
 end
 
 local function payment(w, d)
-  local amount, cw = random(100, 500000) / 100, other_than(w, 15)
+  local amount, cw = random(100, 500000) / 100, pick_warehouse(w, 15)
   local cd = cw == w and d or random(1, DISTRICTS)
   run("UPDATE warehouse SET w_ytd = w_ytd + %.2f WHERE w_id = %d", amount, w)
   local w_name = first("SELECT w_name, w_street_1, w_street_2, w_city, w_state, w_zip FROM warehouse WHERE w_id = %d", w)
   run("UPDATE district SET d_ytd = d_ytd + %.2f WHERE d_w_id = %d AND d_id = %d", amount, w, d)
   local d_name = first("SELECT d_name, d_street_1, d_street_2, d_city, d_state, d_zip FROM district WHERE d_w_id = %d AND d_id = %d", w, d)
-  local c = some_customer(cw, cd)
+  local c = pick_customer(cw, cd)
   local where = ("c_w_id = %d AND c_d_id = %d AND c_id = %d"):format(cw, cd, c)
   local credit = first("SELECT c_credit, c_first, c_middle, c_last, c_street_1, c_street_2, c_city, c_state, c_zip, c_phone, c_since, c_credit_lim, "
     .. "c_discount, c_balance FROM customer WHERE %s FOR UPDATE", where)
-  local noted = ""
+  local set_data = ""
   if credit == "BC" then
     local data = ("%d %d %d %d %d %.2f %s"):format(c, cd, cw, d, w, amount, first("SELECT c_data FROM customer WHERE %s", where))
-    noted = (", c_data = '%s'"):format(data:sub(1, 500))
+    set_data = (", c_data = '%s'"):format(data:sub(1, 500))
   end
-  run("UPDATE customer SET c_balance = c_balance - %.2f, c_ytd_payment = c_ytd_payment + %.2f, c_payment_cnt = c_payment_cnt + 1%s WHERE %s", amount, amount, noted, where)
+  run("UPDATE customer SET c_balance = c_balance - %.2f, c_ytd_payment = c_ytd_payment + %.2f, c_payment_cnt = c_payment_cnt + 1%s WHERE %s", amount, amount, set_data, where)
   run("INSERT INTO history VALUES (%d, %d, %d, %d, %d, NOW(), %.2f, '%s    %s')", cw, cd, c, w, d, amount, w_name, d_name)
 end
 
 local function order_status(w, d)
-  local c = some_customer(w, d)
+  local c = pick_customer(w, d)
   run("SELECT c_balance, c_first, c_middle, c_last FROM customer WHERE c_w_id = %d AND c_d_id = %d AND c_id = %d", w, d, c)
   local o = first("SELECT o_id, o_entry_d, o_carrier_id FROM orders WHERE o_w_id = %d AND o_d_id = %d AND o_c_id = %d ORDER BY o_id DESC LIMIT 1", w, d, c)
   run("SELECT ol_i_id, ol_supply_w_id, ol_quantity, ol_amount, ol_delivery_d FROM order_line WHERE ol_w_id = %d AND ol_d_id = %d AND ol_o_id = %d", w, d, o)
@@ -146,8 +147,8 @@ function thread_init() connection = sysbench.sql.driver():connect() end
 function sysbench.hooks.before_restart_event() run("ROLLBACK") end
 
 function event()
-  local lot = random(1, 100)
-  local work = lot <= 45 and new_order or lot <= 88 and payment or lot <= 92 and order_status or lot <= 96 and delivery or stock_level
+  local roll = random(1, 100)
+  local work = roll <= 45 and new_order or roll <= 88 and payment or roll <= 92 and order_status or roll <= 96 and delivery or stock_level
   run("BEGIN")
   run(work(sysbench.tid % sysbench.opt.warehouses + 1, random(1, DISTRICTS)) or "COMMIT")
 end

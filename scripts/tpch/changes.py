@@ -1,6 +1,7 @@
-"""Random INSERTs, UPDATEs and DELETEs of orders and lineitem at a steady rate.
+"""Random INSERTs, UPDATEs and DELETEs on orders and lineitem at a constant rate.
 
-Each writer has orders of its own, and counts its statements in a table, in their transactions: so a snapshot tells which of them it has.
+Each writer owns a disjoint set of orders and updates its statement count in a table within each transaction,
+so a snapshot shows which statements it includes.
 """
 
 import concurrent.futures
@@ -13,9 +14,9 @@ STATEMENTS_PER_TRANSACTION = 5
 
 
 def statement(rng, order, number):
-    """A change of one row, in words that DuckDB reads too; `number` is another one for each."""
+    """Returns a single-row DML statement that DuckDB also accepts. `number` must be unique per call."""
     day = f"199{rng.randint(3, 7)}-{rng.randint(1, 12):02}"
-    # Of each 32 keys the generated orders have the first eight.
+    # The generated orders use the first eight of every 32 keys.
     new = number * 32 + 16
     return rng.choice([
         f"INSERT INTO orders VALUES ({new}, {rng.randint(1, 1000)}, 'O', 1000, '{day}-01', '2-HIGH', 'Clerk#1', 0, 'new')",
@@ -29,45 +30,45 @@ def statement(rng, order, number):
 
 
 class Changes:
-    """Writes for as long as its `with` lasts."""
+    """Context manager that runs the writers until it exits."""
 
-    MADE = "SELECT made FROM writer ORDER BY id"
+    PROGRESS_QUERY = "SELECT executed FROM writer ORDER BY id"
 
     def __init__(self, connect, oracle, rate):
         self.connect, self.oracle, self.rate = connect, oracle, rate
         self.orders = [key for key, in oracle.execute("SELECT o_orderkey FROM orders USING SAMPLE 100000").fetchall()]
-        self.made, self.repeated = [[] for _ in range(WRITERS)], [0] * WRITERS
-        self.ended = threading.Event()
+        self.executed, self.replayed = [[] for _ in range(WRITERS)], [0] * WRITERS
+        self.stopped = threading.Event()
 
     def __enter__(self):
         with self.connect() as connection, connection.cursor() as cursor:
-            # The next run loads the tables anew.
+            # Dropping `loaded` makes the next run reload the tables.
             cursor.execute("DROP TABLE IF EXISTS writer, loaded")
-            cursor.execute("CREATE TABLE writer (id INT PRIMARY KEY, made INT)")
+            cursor.execute("CREATE TABLE writer (id INT PRIMARY KEY, executed INT)")
             cursor.executemany("INSERT INTO writer VALUES (%s, 0)", range(WRITERS))
         self.start = time.monotonic()
         self.writers = concurrent.futures.ThreadPoolExecutor(WRITERS).map(self.write, range(WRITERS))
         return self
 
     def __exit__(self, *_):
-        self.ended.set()
+        self.stopped.set()
         list(self.writers)
-        self.rate = sum(map(len, self.made)) / (time.monotonic() - self.start)
+        self.rate = sum(map(len, self.executed)) / (time.monotonic() - self.start)
 
     def write(self, writer):
-        rng, orders, made = random.Random(writer), self.orders[writer::WRITERS], self.made[writer]
+        rng, orders, executed = random.Random(writer), self.orders[writer::WRITERS], self.executed[writer]
         with self.connect() as connection, connection.cursor() as cursor:
-            while not self.ended.wait(self.start + len(made) * WRITERS / self.rate - time.monotonic()):
+            while not self.stopped.wait(self.start + len(executed) * WRITERS / self.rate - time.monotonic()):
                 connection.begin()
                 for _ in range(STATEMENTS_PER_TRANSACTION):
-                    made.append(statement(rng, rng.choice(orders), len(made) * WRITERS + writer))
-                    cursor.execute(made[-1])
-                cursor.execute(f"UPDATE writer SET made = {len(made)} WHERE id = {writer}")
+                    executed.append(statement(rng, rng.choice(orders), len(executed) * WRITERS + writer))
+                    cursor.execute(executed[-1])
+                cursor.execute(f"UPDATE writer SET executed = {len(executed)} WHERE id = {writer}")
                 connection.commit()
 
-    def repeat_in_oracle(self, counts):
-        """Up to what MADE has answered."""
+    def replay_in_oracle(self, counts):
+        """Replays the statements in DuckDB, up to the counts returned by PROGRESS_QUERY."""
         for writer, (count,) in enumerate(counts):
-            for text in self.made[writer][self.repeated[writer]:count]:
+            for text in self.executed[writer][self.replayed[writer]:count]:
                 self.oracle.execute(text)
-            self.repeated[writer] = count
+            self.replayed[writer] = count

@@ -1,8 +1,9 @@
 #!/usr/bin/env python3
-"""TPC-H on MySQL servers: loads what is missing, runs the queries, compares the rows with DuckDB's, prints a Markdown table.
+"""Runs TPC-H on MySQL-compatible servers, checks the results against DuckDB and prints a Markdown table.
 
-The first server is ours, the others stand beside it. Times are seconds, rows fetched. Ours runs all queries after the load, then a second
-time, both without its result cache; then with it; then while rows are changed. The others run them --runs times, of which the fastest counts.
+Data is loaded if missing. The first server is Rutile; the others are baselines. Times are in seconds and
+include fetching the rows. Rutile runs all queries twice without its result cache, then with the cache, then
+under concurrent writes. The baselines run them --runs times and report the fastest.
 """
 
 import argparse
@@ -25,7 +26,7 @@ from changes import Changes
 HERE = pathlib.Path(__file__).parent
 TABLES = ["region", "nation", "supplier", "part", "partsupp", "customer", "orders", "lineitem"]
 NO_RESULT_CACHE = "SET rutile_result_cache = OFF"
-# (column, descending) of the ORDER BY keys, by which an answer must be sorted; rows equal in them may come in any order.
+# ORDER BY keys of each query as (column, descending). Rows that tie on these keys may be in any order.
 ORDERS = {
     1: [(0, 0), (1, 0)], 2: [(0, 1), (2, 0), (1, 0), (3, 0)], 3: [(1, 1), (2, 0)], 4: [(0, 0)], 5: [(1, 1)],
     7: [(0, 0), (1, 0), (2, 0)], 8: [(0, 0)], 9: [(0, 0), (1, 1)], 10: [(2, 1)], 11: [(1, 1)], 12: [(0, 0)],
@@ -45,16 +46,16 @@ def connect(address, database=None):
     return pymysql.connect(host=host, port=int(port), user="root", database=database, local_infile=True, autocommit=True)
 
 
-def generate(folder, scale):
-    """The tables as files of '|'-separated lines, made once."""
-    if not (folder / "done").exists():
-        folder.mkdir(parents=True, exist_ok=True)
+def generate(data_dir, scale):
+    """Generates the tables as '|'-separated files, unless they already exist."""
+    if not (data_dir / "done").exists():
+        data_dir.mkdir(parents=True, exist_ok=True)
         tool = pathlib.Path(sys.executable).parent / "tpchgen-cli"
-        subprocess.run([tool, "-s", str(scale), "--output-dir", str(folder)], check=True)
-        (folder / "done").touch()
+        subprocess.run([tool, "-s", str(scale), "--output-dir", str(data_dir)], check=True)
+        (data_dir / "done").touch()
 
 
-def plain(value):
+def normalize(value):
     if isinstance(value, (decimal.Decimal, float)):
         return float(value)
     if isinstance(value, (datetime.date, datetime.datetime)):
@@ -62,8 +63,8 @@ def plain(value):
     return value
 
 
-def oracle(folder):
-    """The tables in DuckDB."""
+def oracle(data_dir):
+    """Loads the tables into DuckDB."""
     db = duckdb.connect()
     # Keys do not matter here.
     schema = re.sub(r",\s*(PRIMARY )?KEY \([^)]*\)", "", (HERE / "schema.sql").read_text())
@@ -71,18 +72,18 @@ def oracle(folder):
     for table in TABLES:
         width = len(db.execute(f"DESCRIBE {table}").fetchall())
         columns = ", ".join(f"'c{n}': 'VARCHAR'" for n in range(width + 1))
-        # Each line ends with a separator: one more, empty column.
-        db.execute(f"INSERT INTO {table} SELECT * EXCLUDE (c{width}) FROM read_csv('{folder / table}.tbl', delim='|', "
+        # Each line ends with a separator, which adds an empty column.
+        db.execute(f"INSERT INTO {table} SELECT * EXCLUDE (c{width}) FROM read_csv('{data_dir / table}.tbl', delim='|', "
                    f"header=false, quote='', columns={{{columns}}})")
     return db
 
 
-def answer(db, number, scale):
-    return [[plain(v) for v in row] for row in db.execute(query(number, scale)).fetchall()]
+def expected_rows(db, number, scale):
+    return [[normalize(v) for v in row] for row in db.execute(query(number, scale)).fetchall()]
 
 
-def load(address, database, folder):
-    """Loads the tables unless they are there already, two at a time; how long that took."""
+def load(address, database, data_dir):
+    """Loads the tables two at a time. Returns the elapsed seconds, or None if they were already loaded."""
     with connect(address) as connection, connection.cursor() as cursor:
         cursor.execute(f"CREATE DATABASE IF NOT EXISTS {database}")
         cursor.execute(f"USE {database}")
@@ -98,7 +99,7 @@ def load(address, database, folder):
 
     def feed(table):
         with connect(address, database) as connection, connection.cursor() as cursor:
-            cursor.execute(f"LOAD DATA LOCAL INFILE '{folder / table}.tbl' INTO TABLE {table} "
+            cursor.execute(f"LOAD DATA LOCAL INFILE '{data_dir / table}.tbl' INTO TABLE {table} "
                            "FIELDS TERMINATED BY '|' LINES TERMINATED BY '|\\n'")
 
     with concurrent.futures.ThreadPoolExecutor(2) as threads:
@@ -123,16 +124,16 @@ def same_rows(a, b):
     return len(a) == len(b) and all(len(x) == len(y) and all(map(close, x, y)) for x, y in zip(a, b))
 
 
-def is_right(number, got, expected):
+def is_correct(number, got, expected):
     if not same_rows(got, expected):
-        # Rows equal in the order's keys may have changed places.
+        # Rows that tie on the sort keys may be in a different order.
         def key(row):
             return [f"{v:.0f}" if isinstance(v, float) else str(v) for v in row]
         if not same_rows(sorted(got, key=key), sorted(expected, key=key)):
             return False
-    for place, descending in reversed(ORDERS.get(number, [])):
-        values = [row[place] for row in expected], [row[place] for row in got]
-        if place == ORDERS[number][0][0] and not all(map(close, *values)):
+    for position, descending in reversed(ORDERS.get(number, [])):
+        values = [row[position] for row in expected], [row[position] for row in got]
+        if position == ORDERS[number][0][0] and not all(map(close, *values)):
             return False
     return True
 
@@ -146,20 +147,22 @@ def timed(work, *arguments):
 def fetch(connection, statement):
     with connection.cursor() as cursor:
         cursor.execute(statement)
-        return [[plain(v) for v in row] for row in cursor.fetchall()]
+        return [[normalize(v) for v in row] for row in cursor.fetchall()]
 
 
-class Course:
-    """All queries, one after the other, as a column of the table."""
+class Benchmark:
+    """Runs the queries in sequence and records each pass as a column of the report."""
 
     def __init__(self, options, database, db):
         self.options, self.database, self.db = options, database, db
         self.columns, self.wrong = {}, []
 
-    def ask(self, address, number, before):
-        """Seconds, the rows (None: too late), and what the last statement of `before` gave."""
+    def run_query(self, address, number, before):
+        """Returns the elapsed seconds, the rows (None on timeout) and the result of the last `before`
+        statement.
+        """
         with connect(address, self.database) as connection:
-            told = [fetch(connection, statement) for statement in before]
+            setup_results = [fetch(connection, statement) for statement in before]
             timer = threading.Timer(self.options.timeout, kill, (address, connection.thread_id()))
             timer.start()
             start = time.monotonic()
@@ -171,31 +174,33 @@ class Course:
                 rows = None
             finally:
                 timer.cancel()
-            return time.monotonic() - start, rows, told[-1:]
+            return time.monotonic() - start, rows, setup_results[-1:]
 
-    def note(self, name, number, took):
+    def record(self, name, number, elapsed):
         column = self.columns.setdefault(name, {})
-        column[number] = min(took, column.get(number, took))
+        column[number] = min(elapsed, column.get(number, elapsed))
 
-    def judge(self, name, number, rows, expected):
-        if rows is None or not is_right(number, rows, expected):
-            self.wrong.append(f"{name}: query {number} {'was given up' if rows is None else 'is WRONG'}")
+    def verify(self, name, number, rows, expected):
+        if rows is None or not is_correct(number, rows, expected):
+            self.wrong.append(f"{name}: query {number} {'timed out' if rows is None else 'is WRONG'}")
 
     def run(self, name, address, expected, before=()):
         for number in self.options.queries:
-            took, rows, _ = self.ask(address, number, before)
-            self.note(name, number, took)
-            self.judge(name, number, rows, expected[number])
+            elapsed, rows, _ = self.run_query(address, number, before)
+            self.record(name, number, elapsed)
+            self.verify(name, number, rows, expected[number])
 
     def run_under_writes(self, name, address):
-        """Afterwards DuckDB makes the same changes, and answers each query where its snapshot was."""
+        """Runs the queries under writes, then replays the writes in DuckDB to check each query at its
+        snapshot.
+        """
         with Changes(lambda: connect(address, self.database), self.db, self.options.writes) as changes:
-            before = [NO_RESULT_CACHE, "START TRANSACTION WITH CONSISTENT SNAPSHOT", Changes.MADE]
-            results = [(number, *self.ask(address, number, before)) for number in self.options.queries]
-        for number, took, rows, [made] in results:
-            changes.repeat_in_oracle(made)
-            self.note(name, number, took)
-            self.judge(name, number, rows, answer(self.db, number, self.options.scale))
+            before = [NO_RESULT_CACHE, "START TRANSACTION WITH CONSISTENT SNAPSHOT", Changes.PROGRESS_QUERY]
+            results = [(number, *self.run_query(address, number, before)) for number in self.options.queries]
+        for number, elapsed, rows, [progress] in results:
+            changes.replay_in_oracle(progress)
+            self.record(name, number, elapsed)
+            self.verify(name, number, rows, expected_rows(self.db, number, self.options.scale))
         return changes.rate
 
     def print(self):
@@ -206,7 +211,7 @@ class Course:
 
 
 def memory(pid, field="VmRSS"):
-    """Of a process, where it is known."""
+    """Returns the memory usage of a process, or "unknown"."""
     found = pid and re.search(rf"{field}:\s*(\d+)", pathlib.Path(f"/proc/{pid}/status").read_text())
     return f"{int(found[1]) // 1024} MB" if found else "unknown"
 
@@ -220,39 +225,39 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("servers", nargs="+", metavar="NAME=HOST:PORT")
     parser.add_argument("--scale", type=float, default=0.1)
-    parser.add_argument("--folder", type=pathlib.Path, required=True, help="where the generated data is kept")
+    parser.add_argument("--dir", type=pathlib.Path, required=True, help="directory for the generated data")
     parser.add_argument("--queries", type=lambda text: [int(n) for n in text.split(",")], default=list(range(1, 23)))
     parser.add_argument("--runs", type=int, default=1)
-    parser.add_argument("--writes", type=int, default=500, help="statements a second in the last run, which leaves the tables changed; 0: none")
-    parser.add_argument("--pid", type=int, help="the process of our server, for its memory")
+    parser.add_argument("--writes", type=int, default=500, help="statements per second in the last run, which modifies the tables; 0 disables it")
+    parser.add_argument("--pid", type=int, help="process id of the Rutile server, for memory reporting")
     parser.add_argument("--timeout", type=float, default=300, help="seconds per query")
     options = parser.parse_args()
     servers = [server.split("=", 1) for server in options.servers]
-    scale, folder = options.scale, options.folder / f"sf{options.scale:g}"
+    scale, data_dir = options.scale, options.dir / f"sf{options.scale:g}"
     database = f"tpch{options.scale:g}".replace(".", "_")
-    generate(folder, scale)
-    course, (own, address) = Course(options, database, oracle(folder)), servers[0]
+    generate(data_dir, scale)
+    benchmark, (own, address) = Benchmark(options, database, oracle(data_dir)), servers[0]
     notes = [f"Memory before the load: {memory(options.pid)}."]
-    for name, where in servers:
-        if took := load(where, database, folder):
-            notes.append(f"Loading {name}: {took:.1f} s.")
+    for name, server_address in servers:
+        if elapsed := load(server_address, database, data_dir):
+            notes.append(f"Loading {name}: {elapsed:.1f} s.")
     os.sync()
     expected = {}
     for number in options.queries * 2:
-        took, expected[number] = timed(answer, course.db, number, scale)
-        course.note("duckdb", number, took)
+        elapsed, expected[number] = timed(expected_rows, benchmark.db, number, scale)
+        benchmark.record("duckdb", number, elapsed)
     notes.append(f"Memory after the load: {memory(options.pid)}.")
-    course.run(f"{own}, first", address, expected, [NO_RESULT_CACHE])
-    course.run("second", address, expected, [NO_RESULT_CACHE])
+    benchmark.run(f"{own}, first", address, expected, [NO_RESULT_CACHE])
+    benchmark.run("second", address, expected, [NO_RESULT_CACHE])
     for _ in range(2):
-        course.run("with result cache", address, expected)
+        benchmark.run("with result cache", address, expected)
     if options.writes:
-        notes.append(f"Writes: {course.run_under_writes('under writes', address):.0f} statements a second.")
-    failed = bool(course.wrong)
-    for name, where in servers[1:] * options.runs:
-        course.run(name, where, expected)
-    course.print()
-    print(*notes, f"Memory at most: {memory(options.pid, 'VmHWM')}.", *(course.wrong or ["All answers are right."]), sep="\n")
+        notes.append(f"Writes: {benchmark.run_under_writes('under writes', address):.0f} statements per second.")
+    failed = bool(benchmark.wrong)
+    for name, server_address in servers[1:] * options.runs:
+        benchmark.run(name, server_address, expected)
+    benchmark.print()
+    print(*notes, f"Peak memory: {memory(options.pid, 'VmHWM')}.", *(benchmark.wrong or ["All results are correct."]), sep="\n")
     return int(failed)
 
 
