@@ -1,10 +1,11 @@
-# README's three machines as containers: three placement drivers, three stores, two SQL servers.
-# They have a network of their own and no certificates; deploy/kubernetes.yaml shows the same with them.
+# The three-node example cluster in containers: three PD members, three stores and two SQL servers.
+# The containers use a private network without TLS; see deploy/kubernetes.yaml for a setup with TLS.
 #   docker compose up -d --build
-#   mysql -h 127.0.0.1 -P 4000 -u root -p     (the second SQL server: -P 4001)
-# Root's password is $RUTILE_ROOT_PASSWORD at the first start; if that is empty: docker compose logs | grep "Password of root"
+#   mysql -h 127.0.0.1 -P 4000 -u root -p     (second SQL server: -P 4001)
 #   docker compose exec pd1 rutile ctl --pd pd1:2379 stores
-#   docker compose kill kv2                   (all goes on)
+#   docker compose kill kv2                   (the cluster stays available)
+# The root password is set from $RUTILE_ROOT_PASSWORD on first start. If that is empty, one is generated:
+#   docker compose logs | grep "Password of root"
 x-rutile: &rutile
   image: rutile
   build: .

@@ -1,4 +1,4 @@
-# Rules for Prometheus; see prometheus.yaml.
+# Prometheus alerting rules; see prometheus.yaml.
 groups:
   - name: rutile
     rules:
@@ -6,42 +6,42 @@ groups:
         expr: up{job="rutile"} == 0
         for: 2m
         labels: { severity: critical }
-        annotations: { summary: "{{ $labels.instance }} does not answer. Start it." }
+        annotations: { summary: "{{ $labels.instance }} is down. Restart the process." }
       - alert: RutileNoLeader
         expr: max(rutile_pd_raft{name="leads"}) == 0
         for: 1m
         labels: { severity: critical }
-        annotations: { summary: "No placement driver leads, so nothing works. Start those that are down." }
+        annotations: { summary: "PD has no leader and the cluster is unavailable. Restart the PD members that are down." }
       - alert: RutileStoreDown
         expr: sum(rutile_pd_store_states{state=~"Disconnected|Down"}) > 0
         for: 2m
         labels: { severity: critical }
-        annotations: { summary: "A store is silent: see rutile ctl stores." }
+        annotations: { summary: "A store is disconnected or down: see rutile ctl stores." }
       - alert: RutileReplicasMissing
         expr: max(rutile_pd_regions_lacking_replicas) > 0
         for: 10m
         labels: { severity: warning }
-        annotations: { summary: "{{ $value }} regions lack a replica. Stop no store now." }
+        annotations: { summary: "{{ $value }} regions are under-replicated. Do not stop any store." }
       - alert: RutileReplicasDiffer
         expr: rutile_kv_consistency_errors_total > 0
         for: 0m
         labels: { severity: critical }
-        annotations: { summary: "{{ $labels.instance }} has other data than its leader. Decommission it." }
+        annotations: { summary: "{{ $labels.instance }} failed a replica consistency check. Decommission it." }
       - alert: RutileDiskFilling
         expr: rutile_pd_store_bytes{kind="available"} / ignoring (kind) rutile_pd_store_bytes{kind="capacity"} < 0.15
         for: 5m
         labels: { severity: warning }
-        annotations: { summary: "{{ $labels.store }} is nearly full. Add a store, or make room." }
+        annotations: { summary: "{{ $labels.store }} is low on disk space. Add a store or free up space." }
       - alert: RutileDiskSlow
         expr: histogram_quantile(0.99, sum by (le, instance) (rate(rutile_kv_raft_log_write_seconds_bucket[2m]))) > 0.1
         for: 10m
         labels: { severity: warning }
-        annotations: { summary: "Commits wait for the disk of {{ $labels.instance }}." }
+        annotations: { summary: "Slow Raft log writes on {{ $labels.instance }} are delaying commits." }
       - alert: RutileStatementsFail
         expr: sum(rate(rutile_sql_errors_total[5m])) > 0.05 * sum(rate(rutile_sql_questions[5m]))
         for: 10m
         labels: { severity: warning }
-        annotations: { summary: "More than one statement in twenty fails: see Statements in the console." }
+        annotations: { summary: "More than 5% of statements are failing: see Statements in the console." }
       - alert: RutileBackupBehind
         expr: max(rutile_sql_backup_lag_seconds) > 300
         for: 1m
@@ -51,4 +51,4 @@ groups:
         expr: rutile_certificate_expiry_timestamp_seconds - time() < 30 * 86400
         for: 0m
         labels: { severity: warning }
-        annotations: { summary: "Renew the certificate of {{ $labels.instance }}: rutile cert node." }
+        annotations: { summary: "The certificate of {{ $labels.instance }} expires within 30 days. Renew it with rutile cert node." }

@@ -1,4 +1,4 @@
-# Three placement drivers, three stores and two SQL servers, with the image of ../Dockerfile in a registry of yours.
+# Three PD members, three stores and two SQL servers. Push the image from ../Dockerfile to your registry first.
 #   rutile cert ca
 #   rutile cert node node '*.pd.rutile.svc' '*.kv.rutile.svc' sql.rutile.svc localhost
 #   kubectl create namespace rutile

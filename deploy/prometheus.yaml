@@ -1,4 +1,4 @@
-# For README's three machines. Prometheus needs the authority's certificate, and none of its own.
+# Scrapes the three-node example cluster. Prometheus needs the CA certificate but no client certificate.
 global: { scrape_interval: 15s }
 rule_files: [alerts.yaml]
 scrape_configs:
