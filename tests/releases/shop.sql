@@ -1,4 +1,4 @@
--- What the data folders of past releases hold; made by scripts/release-data.sh.
+-- Contents of the data directories of earlier releases, which scripts/release-data.sh creates.
 CREATE DATABASE shop;
 USE shop;
 CREATE TABLE item (

@@ -1,4 +1,7 @@
-"""Works through one SQL server and looks at another one's console, in Chromium. Usage: console.py work|afterwards SQL_PORT CONSOLE_PORT"""
+"""Runs a workload on one SQL server and checks the console of another in Chromium.
+
+Usage: console.py work|afterwards SQL_PORT CONSOLE_PORT
+"""
 
 import os
 import random
@@ -25,7 +28,7 @@ def session(*statements):
 
 
 def log_in(page, user, password):
-    """By keyboard alone."""
+    """Logs in using only the keyboard."""
     page.goto(SITE)
     expect(page.get_by_label("User")).to_be_focused()
     page.keyboard.type(user)
@@ -66,7 +69,7 @@ def shop():
     for price in range(5):
         db.execute("SELECT * FROM item WHERE price = %s", price)
     db.execute("ALTER TABLE item ADD INDEX (price)")
-    # Several slots of the history: in the first one, the keys of the import crowd these out of the sample.
+    # Span several history intervals: in the first one, the imported keys displace these from the sample.
     seconds, begun = int(os.environ.get("CONSOLE_SECONDS", 45)), time.monotonic()
     while (part := (time.monotonic() - begun) / seconds) < 1:
         item = 14242 if part > 0.3 and random.random() < 0.7 else random.randrange(20000)
@@ -121,7 +124,7 @@ def work(page):
 
 
 def afterwards(page):
-    """All SQL servers were started anew, and a store is gone."""
+    """Checks the console after all SQL servers were restarted and one store was stopped."""
     session()
     log_in(page, "watcher", "w")
     shows(page, "heat?show=writes&period=7d", "at id 14242")

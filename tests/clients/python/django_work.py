@@ -1,5 +1,7 @@
-"""A Django application as it is: it migrates, writes, asks, changes its tables, migrates back.
-Usage: django_work.py PORT"""
+"""A typical Django application: migrate, insert, query, alter tables, revert the migrations.
+
+Usage: django_work.py PORT
+"""
 
 import datetime
 import decimal
@@ -12,9 +14,9 @@ import django
 from django.conf import settings
 
 
-def check(got, wanted, what):
-    if got != wanted:
-        raise SystemExit(f"{what}: got {got!r:.2000}, wanted {wanted!r:.2000}")
+def check(got, expected, what):
+    if got != expected:
+        raise SystemExit(f"{what}: got {got!r:.2000}, expected {expected!r:.2000}")
 
 
 def configure(port):
@@ -40,7 +42,7 @@ def configure(port):
     django.setup()
 
 
-def fill():
+def populate():
     from shop.models import Customer, Item, Line, Order, Tag
 
     ada, bob = (Customer.objects.create(email=f"{n}@example.com", name=n) for n in ("Ada", "Bob"))
@@ -64,7 +66,7 @@ def fill():
         Line.objects.bulk_create(Line(order=order, item=items[i + k], pieces=k + 1) for k in range(3))
 
 
-def ask():
+def run_queries():
     from django.db.models import Avg, Count, Exists, F, OuterRef, Q, Subquery, Sum, Window
     from django.db.models.functions import Rank, RowNumber, TruncMonth
 
@@ -107,18 +109,18 @@ def change():
 
     from shop.models import Customer, Item, Line, Order, Tag
 
-    def refused(what, change):
+    def assert_rejected(what, change):
         try:
             with transaction.atomic():
                 change()
         except IntegrityError:
             return
-        raise SystemExit(f"not refused: {what}")
+        raise SystemExit(f"not rejected: {what}")
 
     with transaction.atomic():
-        refused("a second ADA", lambda: Customer.objects.create(email="a@b.c", name="ADA"))
-        refused("a negative price", lambda: Item.objects.filter(name="Item 1").update(price=-1))
-        refused("a line of no order", lambda: Line.objects.create(order_id=10**6, item_id=1, pieces=1))
+        assert_rejected("a second ADA", lambda: Customer.objects.create(email="a@b.c", name="ADA"))
+        assert_rejected("a negative price", lambda: Item.objects.filter(name="Item 1").update(price=-1))
+        assert_rejected("a line of no order", lambda: Line.objects.create(order_id=10**6, item_id=1, pieces=1))
         Item.objects.filter(stock__lt=3).update(stock=F("stock") + 10)
     check(Item.objects.filter(stock__lt=3).count(), 0, "after an update")
     try:
@@ -134,7 +136,7 @@ def change():
     _, created = Customer.objects.update_or_create(email="eve@example.com", defaults={"name": "Eva"})
     check(created, False, "update_or_create")
 
-    # Four workers share a queue of items and take each once.
+    # Four workers share a queue and claim each item once.
     taken = []
 
     def worker():
@@ -168,8 +170,8 @@ def main(port):
     for app in ("contenttypes", "auth", "sessions", "admin"):
         call_command("migrate", app, verbosity=0)
     call_command("migrate", "shop", "0001", verbosity=0)
-    fill()
-    ask()
+    populate()
+    run_queries()
     change()
     call_command("check", databases=["default"], tags=["database", "models"], verbosity=0)
     models = StringIO()

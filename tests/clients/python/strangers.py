@@ -1,6 +1,8 @@
-"""Sends nonsense, and garbled sense, to ports of this machine; fails if it is let in.
+"""Port fuzzer: sends random and mutated requests to local ports and fails on any unauthorized access.
 
-Usage: strangers.py SECONDS MYSQL_PORT OTHER_PORT… in a folder with the certificates `foreign` and `client`. PORT_FUZZ_SEED repeats a run.
+Usage: strangers.py SECONDS MYSQL_PORT OTHER_PORT…
+Run it in a directory that contains the certificates `foreign` and `client`. Set PORT_FUZZ_SEED to replay a
+run.
 """
 
 import collections
@@ -17,8 +19,8 @@ import time
 PAUSE_S = 0.01
 OPEN = ("/status", "/metrics", "/health", "/login", "/logout", "/style.css")
 CLOSED = ("/", "/cluster", "/sessions", "/config", "/vitals", "/pd/api/v1/stores", "/pd/api/v1/store/1", "/status/../config", "//config")
-# No certificate that the fuzzer has opens these.
-INSIDE = re.compile("Raft|Snapshot$|Unsafe|PutStore|Heartbeat|/Bootstrap|Update|Advance|ImportSST|pdpeerpb|deadlock|KV/(Put|Delete|Txn)")
+# Internal RPCs, which none of the fuzzer's certificates allowed access.
+INTERNAL = re.compile("Raft|Snapshot$|Unsafe|PutStore|Heartbeat|/Bootstrap|Update|Advance|ImportSST|pdpeerpb|deadlock|KV/(Put|Delete|Txn)")
 
 
 def methods():
@@ -30,14 +32,14 @@ def methods():
                 yield "/{package}.{service}/{rpc}".format(**names)
 
 
-def tls(who):
+def tls(identity):
     context = ssl.create_default_context(cafile="authority/ca.crt")
-    if who != "nobody":
-        context.load_cert_chain(f"{who}/tls.crt", f"{who}/tls.key")
+    if identity != "anonymous":
+        context.load_cert_chain(f"{identity}/tls.crt", f"{identity}/tls.key")
     return context
 
 
-def garbled(data):
+def mutate(data):
     data = bytearray(data)
     for _ in range(random.randint(1, 6)):
         at = random.randrange(len(data) + 1)
@@ -47,7 +49,7 @@ def garbled(data):
 
 
 def message(depth=0):
-    """Protobuf of no kind."""
+    """Returns a random protobuf message."""
     fields = b""
     for number in random.sample(range(1, 16), random.randrange(6)):
         inner = message(depth + 1)[:127] if depth < 2 and random.random() < 0.5 else random.randbytes(random.randrange(12))
@@ -104,28 +106,28 @@ def hello(context):
 def main(seconds, mysql, *others):
     seed = int(os.environ.get("PORT_FUZZ_SEED", random.getrandbits(32)))
     random.seed(seed)
-    contexts, calls = {who: tls(who) for who in ("nobody", "foreign", "client")}, list(methods())
+    contexts, calls = {identity: tls(identity) for identity in ("anonymous", "foreign", "client")}, list(methods())
     counts, lingering, end = collections.Counter(), collections.deque(maxlen=50), time.monotonic() + seconds
     while time.monotonic() < end:
         time.sleep(PAUSE_S)
         port, path = random.choice((mysql, *others)), random.choice(random.choice([calls, calls, OPEN + CLOSED]))
-        who = None if port == mysql else random.choice([None, "nobody", *contexts])
-        first = http1(path) if who else mysql_login() if port == mysql else hello(contexts["nobody"])
+        identity = None if port == mysql else random.choice([None, "anonymous", *contexts])
+        first = http1(path) if identity else mysql_login() if port == mysql else hello(contexts["anonymous"])
         data = random.choice([first, first, http2(path), random.randbytes(random.randrange(3000))])
-        is_garbled = random.random() < 0.5
+        is_mutated = random.random() < 0.5
         connection = socket.create_connection(("127.0.0.1", port), timeout=30)
         try:
-            if who:
-                connection = contexts[who].wrap_socket(connection, server_hostname="127.0.0.1")
-            connection.sendall(garbled(data) if is_garbled else data)
+            if identity:
+                connection = contexts[identity].wrap_socket(connection, server_hostname="127.0.0.1")
+            connection.sendall(mutate(data) if is_mutated else data)
             connection.settimeout(0.05)
             answer = connection.recv(4096)
         except OSError:
             answer = b""
         counts["answered" if answer else "unanswered"] += 1
-        may = path in OPEN or who == "client" and path not in CLOSED and not INSIDE.search(path)
-        if answer.startswith(b"HTTP/1.1 200") and not (may or is_garbled or re.search(rb"grpc-status: (7|16)\r", answer)):
-            sys.exit(f"PORT_FUZZ_SEED={seed}: {who} got {path} at {port}: {answer}")
+        allowed = path in OPEN or identity == "client" and path not in CLOSED and not INTERNAL.search(path)
+        if answer.startswith(b"HTTP/1.1 200") and not (allowed or is_mutated or re.search(rb"grpc-status: (7|16)\r", answer)):
+            sys.exit(f"PORT_FUZZ_SEED={seed}: {identity} got {path} at {port}: {answer}")
         lingering.append(connection)
     print(f"PORT_FUZZ_SEED={seed}: {dict(counts)}")
 

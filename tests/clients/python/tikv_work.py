@@ -1,13 +1,13 @@
-"""Raw and transactional work with the public tikv-client package. Usage: tikv_work.py PD_ADDRESS"""
+"""Raw and transactional workload for the tikv-client package. Usage: tikv_work.py PD_ADDRESS"""
 
 import asyncio
 import os
 import sys
 
 
-def check(got, wanted, what):
-    if got != wanted:
-        raise SystemExit(f"{what}: got {got!r:.2000}, wanted {wanted!r:.2000}")
+def check(got, expected, what):
+    if got != expected:
+        raise SystemExit(f"{what}: got {got!r:.2000}, expected {expected!r:.2000}")
 
 
 async def raw(pd):
@@ -55,5 +55,5 @@ async def transactions(pd):
 asyncio.run(raw(sys.argv[1]))
 asyncio.run(transactions(sys.argv[1]))
 print("ok tikv-client", flush=True)
-# The package's runtime threads may outlive the interpreter and crash it on the way out.
+# The package's runtime threads may outlive the interpreter and crash it at exit.
 os._exit(0)

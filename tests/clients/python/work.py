@@ -1,4 +1,7 @@
-"""What every Python MySQL client does here: create, fill, query and change data. Usage: work.py CLIENT PORT"""
+"""Common workload for Python MySQL clients: create, populate, query and update tables.
+
+Usage: work.py CLIENT PORT
+"""
 
 import datetime
 import decimal
@@ -8,9 +11,9 @@ BLOB = bytes(range(256)) * 40
 TEXT = "naïve 漢字 😀 'quoted' \\ back\nline"
 
 
-def check(got, wanted, what):
-    if got != wanted:
-        raise SystemExit(f"{what}: got {got!r:.2000}, wanted {wanted!r:.2000}")
+def check(got, expected, what):
+    if got != expected:
+        raise SystemExit(f"{what}: got {got!r:.2000}, expected {expected!r:.2000}")
 
 
 def connect_pymysql(port, database=None):
@@ -60,13 +63,13 @@ def work(connect, port, name, cursor_args):
     cur.execute("SELECT n, d, f, s, b, day, at, span, flag, e FROM t WHERE id = %s", (1,))
     got = cur.fetchone()
     got = tuple(bytes(v) if isinstance(v, bytearray) else v for v in got)
-    for column, (value, wanted) in enumerate(zip(got[:8], row[:8])):
-        check(value, wanted, f"column {column}")
+    for column, (value, expected) in enumerate(zip(got[:8], row[:8])):
+        check(value, expected, f"column {column}")
     check((got[8], got[9]), (1, "y"), "flag and enum")
     cur.execute("SELECT * FROM t WHERE id = %s", (2,))
     check(cur.fetchone()[1:], (None,) * 10, "nulls")
 
-    # Transactions: rolled back work is gone, committed work is seen by another connection.
+    # Transactions: rolled-back changes are discarded; committed changes are visible to other connections.
     cur.execute("UPDATE t SET n = %s WHERE id = %s", (5, 1))
     check(cur.rowcount, 1, "affected rows")
     conn.rollback()
@@ -91,7 +94,7 @@ def work(connect, port, name, cursor_args):
     try:
         cur.execute("INSERT INTO t (s) VALUES (%s)", ("ROW 1",))
         raise SystemExit("a duplicate was accepted")
-    except Exception as e:  # each client has its own class
+    except Exception as e:  # each client has its own exception class
         check(e.args[0], 1062, "duplicate key error")
     conn.rollback()
     cur.execute("DELETE FROM t WHERE n >= %s AND n < %s", (500, 1000))
@@ -106,19 +109,19 @@ def work(connect, port, name, cursor_args):
 
 
 def query_attributes(connect, port, prepared):
-    """What a client says about a statement can be read in it."""
+    """Query attributes sent by the client are readable in the statement."""
     conn, _ = connect(port)
     cur = conn.cursor(prepared=prepared)
     cur.add_attribute("who", "me")
     cur.add_attribute("n", 5)
-    ask = "SELECT mysql_query_attribute_string('WHO'), mysql_query_attribute_string('n'), mysql_query_attribute_string('x'), %s"
-    cur.execute(ask, (7,))
+    attributes_query = "SELECT mysql_query_attribute_string('WHO'), mysql_query_attribute_string('n'), mysql_query_attribute_string('x'), %s"
+    cur.execute(attributes_query, (7,))
     check(cur.fetchone(), ("me", "5", None, 7), "query attributes")
     conn.close()
 
 
 def point_reads(connect, port, name):
-    """One prepared read by key, executed again and again while what it reads changes."""
+    """Re-executes one prepared point get while the underlying data changes."""
     conn, _ = connect(port, f"c_{name}")
     plain, cur = conn.cursor(), conn.cursor(prepared=True)
     plain.execute("CREATE TABLE p (id INT PRIMARY KEY, s VARCHAR(20), n TINYINT, u INT UNSIGNED, b VARBINARY(8))")
@@ -126,7 +129,7 @@ def point_reads(connect, port, name):
     conn.commit()
     rows = {1: ("one", -1, 4000000000, b"\x00\xff", 1), 2: (None, None, None, None, 2), -3: ("漢", 7, 0, b"", -3), 4: None}
 
-    def see(key):
+    def read_row(key):
         cur.execute("SELECT s, n, u, b, id FROM p WHERE id = %s", (key,))
         row = cur.fetchone()
         return row and tuple(bytes(v) if isinstance(v, bytearray) else v for v in row)
@@ -135,19 +138,19 @@ def point_reads(connect, port, name):
         conn.autocommit = autocommit
         for _ in range(3):
             for key, row in rows.items():
-                check(see(key), row, f"row {key}")
+                check(read_row(key), row, f"row {key}")
     plain.execute("UPDATE p SET s = 'mine' WHERE id = 1")
     plain.execute("DELETE FROM p WHERE id = 2")
-    check((see(1)[0], see(2)), ("mine", None), "own writes")
+    check((read_row(1)[0], read_row(2)), ("mine", None), "own writes")
     conn.rollback()
-    check((see(1)[0], see(2)), ("one", rows[2]), "after rollback")
+    check((read_row(1)[0], read_row(2)), ("one", rows[2]), "after rollback")
     other, _ = connect(port, f"c_{name}")
     writer = other.cursor()
     writer.execute("UPDATE p SET s = 'theirs' WHERE id = 1")
     other.commit()
-    check(see(1)[0], "one", "the snapshot of an open transaction")
+    check(read_row(1)[0], "one", "the snapshot of an open transaction")
     conn.commit()
-    check(see(1)[0], "theirs", "a new snapshot")
+    check(read_row(1)[0], "theirs", "a new snapshot")
     conn.commit()
     writer.execute("ALTER TABLE p ADD COLUMN later INT NOT NULL DEFAULT 9")
     cur.execute("SELECT * FROM p WHERE id = %s", (2,))
@@ -158,7 +161,7 @@ def point_reads(connect, port, name):
     writer.execute("DROP TABLE p")
     other.close()
     try:
-        see(1)
+        read_row(1)
         raise SystemExit("a dropped table was read")
     except Exception as e:
         check(e.args[0], 1146, "dropped table")

@@ -1,4 +1,5 @@
-# What a Rails application does with its tables through ActiveRecord: migrate, write, ask, change, migrate back. Usage: shop.rb PORT
+# A typical ActiveRecord application: migrate, insert, query, update, revert the migrations.
+# Usage: shop.rb PORT
 
 require "active_record"
 require "logger"
@@ -9,8 +10,8 @@ ActiveRecord::Base.connection.recreate_database("rails_shop", charset: "utf8mb4"
 ActiveRecord::Base.establish_connection(server.merge(database: "rails_shop", pool: 8))
 ActiveRecord::Migration.verbose = false
 
-def check(got, wanted, what)
-  abort "#{what}: got #{got.inspect}, wanted #{wanted.inspect}" unless got == wanted
+def check(got, expected, what)
+  abort "#{what}: got #{got.inspect}, expected #{expected.inspect}" unless got == expected
 end
 
 class CreateShop < ActiveRecord::Migration[6.1]

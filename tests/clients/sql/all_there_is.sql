@@ -1,4 +1,4 @@
--- All that a database may have in it. Another MySQL reads it, too.
+-- Every kind of object a database can contain. The script also runs on MySQL.
 CREATE TABLE parent (id INT NOT NULL AUTO_INCREMENT PRIMARY KEY, code VARCHAR(20) NOT NULL, tenant INT NOT NULL DEFAULT 7, UNIQUE KEY code_u (code), UNIQUE KEY tc (tenant, code)) AUTO_INCREMENT=50 COMMENT='parents'' table; "x" \\ y';
 CREATE TABLE child (id BIGINT UNSIGNED NOT NULL AUTO_INCREMENT PRIMARY KEY, parent_id INT, code VARCHAR(20), tenant INT, friend BIGINT UNSIGNED, KEY k (tenant, code),
  CONSTRAINT own_name FOREIGN KEY (parent_id) REFERENCES parent (id) ON DELETE CASCADE ON UPDATE SET NULL,

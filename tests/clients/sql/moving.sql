@@ -1,4 +1,5 @@
--- What a source has before it is followed; rows, which come once by the copy and once by the binlog; changes.
+-- Three parts: the source schema before replication starts; rows, which are loaded once by the initial copy
+-- and once through the binlog; and further changes.
 DROP DATABASE IF EXISTS moving;
 CREATE DATABASE moving CHARACTER SET utf8mb4;
 USE moving;

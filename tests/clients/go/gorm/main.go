@@ -1,4 +1,4 @@
-// What a Go application does through GORM: migrate, write, ask, change, migrate again. Usage: gorm PORT
+// A typical GORM application: migrate, insert, query, update, migrate again. Usage: gorm PORT
 package main
 
 import (
@@ -37,7 +37,7 @@ type Order struct {
 	At         time.Time      `gorm:"precision:6"`
 }
 
-// OrderLater is the table as a later version wants it.
+// OrderLater is the orders table in a later schema version.
 type OrderLater struct {
 	ID    uint64
 	Total float64 `gorm:"type:decimal(16,4);index"`
@@ -54,9 +54,9 @@ func must(err error) {
 	}
 }
 
-func check(got, wanted any, what string) {
-	if !reflect.DeepEqual(got, wanted) {
-		must(fmt.Errorf("%s: got %#v, wanted %#v", what, got, wanted))
+func check(got, expected any, what string) {
+	if !reflect.DeepEqual(got, expected) {
+		must(fmt.Errorf("%s: got %#v, expected %#v", what, got, expected))
 	}
 }
 
@@ -72,7 +72,7 @@ func open(port string) *gorm.DB {
 	return db
 }
 
-func fill(db *gorm.DB) {
+func populate(db *gorm.DB) {
 	friends := Group{Name: "friends"}
 	for i, name := range []string{"Ada", "Bob", "Eve"} {
 		customer := Customer{Email: name + "@example.com", Name: name, Groups: []*Group{&friends}}
@@ -85,7 +85,7 @@ func fill(db *gorm.DB) {
 	}
 }
 
-func ask(db *gorm.DB) {
+func runQueries(db *gorm.DB) {
 	var eve Customer
 	must(db.Preload("Orders").Preload("Groups").Joins("JOIN members ON members.customer_id = customers.id").
 		First(&eve, "name = ?", "eve").Error)
@@ -151,10 +151,10 @@ func change(db *gorm.DB) {
 func main() {
 	db := open(os.Args[1])
 	must(db.AutoMigrate(&Group{}, &Customer{}, &Order{}))
-	fill(db)
-	ask(db)
+	populate(db)
+	runQueries(db)
 	change(db)
-	must(db.AutoMigrate(&Group{}, &Customer{}, &Order{})) // nothing to change
+	must(db.AutoMigrate(&Group{}, &Customer{}, &Order{})) // no-op
 
 	must(db.AutoMigrate(&OrderLater{}))
 	later := OrderLater{ID: 2}

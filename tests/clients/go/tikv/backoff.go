@@ -6,7 +6,7 @@ import (
 	"github.com/tikv/client-go/v2/tikv"
 )
 
-// Five seconds of patience.
+// kvBackoffer retries for up to five seconds.
 func kvBackoffer(ctx context.Context) *tikv.Backoffer {
 	return tikv.NewBackofferWithVars(ctx, 5000, nil)
 }

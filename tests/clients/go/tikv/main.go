@@ -1,5 +1,6 @@
-// Command tikv drives a cluster through the public Go client of TiKV, unmodified: raw keys, transactions, scans, region
-// splits, garbage collection. Its argument is the address of the placement driver. The first difference ends it with 1.
+// Command tikv tests a cluster with the unmodified TiKV Go client: raw keys, transactions, scans, region
+// splits and garbage collection. It takes the PD address as its argument and exits with status 1 on the first
+// mismatch.
 package main
 
 import (
@@ -86,7 +87,7 @@ func raw(ctx context.Context, pd string) {
 	check(client.DeleteRange(ctx, []byte(""), []byte("z")), "delete everything")
 }
 
-// Keys that expire need the second version of the API.
+// Keys with a TTL require API V2.
 func expiry(ctx context.Context, pd string) {
 	client, err := rawkv.NewClientWithOpts(ctx, []string{pd}, rawkv.WithAPIVersion(kvrpcpb.APIVersion_V2))
 	check(err, "raw client of API V2")
@@ -126,7 +127,7 @@ func lock(ctx context.Context, client *txnkv.Client, txn *transaction.KVTxn, wai
 	return txn.LockKeys(ctx, kv.NewLockCtx(now, wait, time.Now()), keys...)
 }
 
-// Every kind of commit: all keys of all regions or none.
+// Every commit protocol is atomic across regions.
 func commits(ctx context.Context, client *txnkv.Client) {
 	kinds := []struct{ pessimistic, async, onePC bool }{
 		{false, false, false}, {false, true, false}, {false, true, true}, {true, false, false}, {true, true, true},
@@ -225,7 +226,8 @@ func conflicts(ctx context.Context, client *txnkv.Client) {
 	ensure(errors.Is(err, tikverr.ErrLockAcquireFailAndNoWaitSet), "NOWAIT answered %v", err)
 	err = lock(ctx, client, second, 100, key(150))
 	ensure(errors.Is(err, tikverr.ErrLockWaitTimeout), "a short wait answered %v", err)
-	// Each now wants what the other has. Whoever closes the circle is told and gives way; the other gets its lock.
+	// Each transaction requests the other's lock. The one that closes the cycle gets a deadlock error and rolls
+	// back; the other acquires its lock.
 	want := func(txn *transaction.KVTxn, wanted []byte) bool {
 		err := lock(ctx, client, txn, kv.LockAlwaysWait, wanted)
 		if err != nil {
@@ -244,7 +246,7 @@ func conflicts(ctx context.Context, client *txnkv.Client) {
 	ensure(got != <-other, "both or none had to give way")
 }
 
-func garbage(ctx context.Context, client *txnkv.Client) {
+func garbageCollection(ctx context.Context, client *txnkv.Client) {
 	before, err := client.GetTimestamp(ctx)
 	check(err, "timestamp")
 	for _, text := range []string{"one", "two", "three"} {
@@ -257,7 +259,7 @@ func garbage(ctx context.Context, client *txnkv.Client) {
 	moved, err := client.GC(ctx, safePoint)
 	check(err, "GC")
 	ensure(moved == safePoint, "the safe point is %d and not %d", moved, safePoint)
-	// Stores look at the safe point now and then; a read below it is refused from then on.
+	// Stores poll the GC safe point; once they have seen it, reads below it are rejected.
 	for {
 		_, err = client.GetSnapshot(before).Get(ctx, []byte("versions"))
 		if err != nil && !tikverr.IsErrNotFound(err) {
@@ -297,7 +299,7 @@ func main() {
 	steps := []struct {
 		name string
 		run  func(context.Context, *txnkv.Client)
-	}{{"commits", commits}, {"splits", splits}, {"scans", scans}, {"conflicts", conflicts}, {"garbage", garbage}}
+	}{{"commits", commits}, {"splits", splits}, {"scans", scans}, {"conflicts", conflicts}, {"garbage", garbageCollection}}
 	for _, step := range steps {
 		step.run(ctx, client)
 		fmt.Println(step.name, "ok")

@@ -1,1 +1,1 @@
-"""A small Django application: what people write first, and what they come to need."""
+"""A small Django application with an initial schema and a later migration."""

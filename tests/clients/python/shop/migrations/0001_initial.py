@@ -1,4 +1,4 @@
-"""The tables as they were at first."""
+"""Initial schema."""
 
 import django.db.models.deletion
 import django.db.models.expressions

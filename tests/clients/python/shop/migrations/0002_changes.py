@@ -1,4 +1,4 @@
-"""What a second version brings: a column, a longer one, another name, an index, a computation over all rows."""
+"""Second schema version: adds, widens and renames columns, adds an index and runs a data migration."""
 
 import decimal
 
@@ -7,7 +7,7 @@ from django.db import migrations, models
 from django.db.models import F
 
 
-def dearer(apps, editor):
+def raise_prices(apps, editor):
     apps.get_model("shop", "Item").objects.update(price=F("price") * decimal.Decimal("1.10"))
 
 
@@ -20,7 +20,7 @@ class Migration(migrations.Migration):
         migrations.RenameField("Item", "properties", "details"),
         migrations.AddField("Item", "better", models.ForeignKey("self", models.SET_NULL, null=True)),
         migrations.AddIndex("Item", models.Index(fields=["stock", "price"], name="by_stock")),
-        migrations.RunPython(dearer, migrations.RunPython.noop),
+        migrations.RunPython(raise_prices, migrations.RunPython.noop),
         migrations.CreateModel(
             "Review",
             [

@@ -16,7 +16,7 @@ import org.hibernate.cfg.Configuration;
 import org.hibernate.exception.ConstraintViolationException;
 import org.hibernate.type.SqlTypes;
 
-/** What a Java application does through Hibernate: makes its tables, writes, asks, changes, validates. Usage: Shop PORT */
+/** A typical Hibernate application: create tables, insert, query, update, validate. Usage: Shop PORT */
 public class Shop {
     enum State { NEW, PAID, SENT }
 
@@ -41,7 +41,7 @@ public class Shop {
     @Entity(name = "Order")
     @Table(name = "orders", check = @CheckConstraint(name = "total_is_not_negative", constraint = "total >= 0"))
     static class Order {
-        @Id @GeneratedValue Long id; // from a table of sequences, as MySQL has none
+        @Id @GeneratedValue Long id; // uses a sequence table, because MySQL has no sequences
         @ManyToOne(optional = false, fetch = FetchType.LAZY) Customer customer;
         @Column(precision = 12, scale = 2) BigDecimal total;
         @Generated @Column(columnDefinition = "decimal(14,4) generated always as (total * 0.19) stored") BigDecimal tax;
@@ -64,9 +64,9 @@ public class Shop {
         }
     }
 
-    static void check(Object got, Object wanted, String what) {
-        if (!Objects.deepEquals(got, wanted)) {
-            throw new AssertionError(what + ": got " + got + ", wanted " + wanted);
+    static void check(Object got, Object expected, String what) {
+        if (!Objects.deepEquals(got, expected)) {
+            throw new AssertionError(what + ": got " + got + ", expected " + expected);
         }
     }
 
@@ -82,7 +82,7 @@ public class Shop {
             .buildSessionFactory();
     }
 
-    static void fill(SessionFactory shop) {
+    static void populate(SessionFactory shop) {
         shop.inTransaction(session -> {
             for (String name : List.of("Ada", "Bob", "Eve")) {
                 Customer customer = new Customer(name);
@@ -99,7 +99,7 @@ public class Shop {
         return session.createSelectionQuery(query, type).getResultList();
     }
 
-    static void ask(Session session) {
+    static void runQueries(Session session) {
         Order order = list(session, "from Order where customer.name = 'Bob' order by total desc limit 1", Order.class).get(0);
         check(order.tax, new BigDecimal("0.9975"), "a generated column");
         check(order.at, LocalDateTime.of(2024, 6, 29, 12, 34, 56, 123456000), "microseconds");
@@ -118,18 +118,18 @@ public class Shop {
             + " fetch first 1 rows only", Integer.class), List.of(202402), "dates");
     }
 
-    static void refused(SessionFactory shop, String what, Consumer<Session> change) {
+    static void assertRejected(SessionFactory shop, String what, Consumer<Session> change) {
         try {
             shop.inTransaction(change);
         } catch (ConstraintViolationException e) {
             return;
         }
-        throw new AssertionError("not refused: " + what);
+        throw new AssertionError("not rejected: " + what);
     }
 
     static void change(SessionFactory shop) {
-        refused(shop, "a second Ada", session -> session.persist(new Customer("ADA")));
-        refused(shop, "a negative total", session -> session.createMutationQuery("update Order set total = -1").executeUpdate());
+        assertRejected(shop, "a second Ada", session -> session.persist(new Customer("ADA")));
+        assertRejected(shop, "a negative total", session -> session.createMutationQuery("update Order set total = -1").executeUpdate());
         Function<Session, Customer> ada = session -> session.find(Customer.class, 1L, LockModeType.PESSIMISTIC_WRITE);
         try {
             shop.inTransaction(session -> {
@@ -139,7 +139,7 @@ public class Shop {
             });
             throw new AssertionError("a change got lost");
         } catch (OptimisticLockException e) {
-            // as it should be
+            // expected
         }
         shop.inTransaction(session -> {
             ada.apply(session).orders.remove(0);
@@ -162,14 +162,14 @@ public class Shop {
             connection.createStatement().execute("CREATE DATABASE hibernate_shop");
         }
         try (SessionFactory shop = connect(args[0], "create-only")) {
-            fill(shop);
-            shop.inSession(Shop::ask);
+            populate(shop);
+            shop.inSession(Shop::runQueries);
             change(shop);
         }
         connect(args[0], "validate").close();
         connect(args[0], "update").close();
         try (SessionFactory shop = connect(args[0], "create-drop")) {
-            fill(shop);
+            populate(shop);
         }
     }
 }

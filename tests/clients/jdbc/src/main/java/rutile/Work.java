@@ -14,13 +14,13 @@ import java.time.LocalDateTime;
 import java.util.Arrays;
 import java.util.Objects;
 
-/** What a Java program does with MySQL Connector/J: create, fill, query and change data. Usage: Work PORT. */
+/** MySQL Connector/J workload: create, populate, query and update tables. Usage: Work PORT. */
 public final class Work {
   private static final String TEXT = "naïve 漢字 😀 'quoted' \\ back\nline";
 
-  private static void check(Object got, Object wanted, String what) {
-    if (!Objects.equals(got, wanted)) {
-      throw new AssertionError(what + ": got " + got + ", wanted " + wanted);
+  private static void check(Object got, Object expected, String what) {
+    if (!Objects.equals(got, expected)) {
+      throw new AssertionError(what + ": got " + got + ", expected " + expected);
     }
   }
 
@@ -41,7 +41,7 @@ public final class Work {
     System.out.println("ok jdbc");
   }
 
-  /** Server-side cursors: rows come in portions, and another statement may run in between. */
+  /** Server-side cursors: rows are fetched in batches, and other statements can run in between. */
   private static void cursors(String port) throws SQLException {
     String url = "jdbc:mysql://127.0.0.1:" + port
         + "/c_jdbc?useCursorFetch=true&defaultFetchSize=70&connectionTimeZone=UTC&allowPublicKeyRetrieval=true";
@@ -59,24 +59,24 @@ public final class Work {
         try (PreparedStatement p = conn.prepareStatement("SELECT id, s, x, at FROM cur WHERE id >= ? ORDER BY id")) {
           p.setFetchSize(fetch);
           p.setInt(1, 10);
-          int wanted = 10;
+          int expected = 10;
           try (ResultSet r = p.executeQuery()) {
             while (r.next()) {
-              check(r.getInt(1), wanted, "id by cursor");
-              check(r.getString(2), "row " + wanted, "text by cursor");
+              check(r.getInt(1), expected, "id by cursor");
+              check(r.getString(2), "row " + expected, "text by cursor");
               check(r.getObject(3), null, "NULL by cursor");
               check(r.getTimestamp(4).toString(), "2024-02-03 04:05:06.7", "datetime by cursor");
-              if (wanted == 500) {
+              if (expected == 500) {
                 try (ResultSet other = s.executeQuery("SELECT COUNT(*) FROM cur")) {
                   other.next();
                   check(other.getInt(1), 1000, "a statement beside a cursor");
                 }
               }
-              wanted++;
+              expected++;
             }
           }
-          check(wanted, 1000, "rows by cursor");
-          // The same statement again, left in the middle.
+          check(expected, 1000, "rows by cursor");
+          // Re-execute the statement and abandon the cursor partway through.
           try (ResultSet r = p.executeQuery()) {
             r.next();
             check(r.getInt(1), 10, "a cursor opened again");
@@ -90,7 +90,7 @@ public final class Work {
     }
   }
 
-  /** A value of 60 MB on its way there and back. */
+  /** Round trip of a 60 MB value. */
   private static void largeValues(String port) throws SQLException {
     String url = "jdbc:mysql://127.0.0.1:" + port + "/c_jdbc?useServerPrepStmts=true&allowPublicKeyRetrieval=true"
         + "&maxAllowedPacket=67108864";

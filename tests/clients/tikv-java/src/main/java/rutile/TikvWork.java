@@ -18,7 +18,7 @@ import org.tikv.shade.com.google.protobuf.ByteString;
 import org.tikv.txn.KVClient;
 import org.tikv.txn.TwoPhaseCommitter;
 
-/** Drives a cluster through the public Java client of TiKV. Its argument is the address of the placement driver. */
+/** Tests a cluster with the TiKV Java client. Takes the PD address as its argument. */
 public final class TikvWork {
     private static ByteString bytes(String text) {
         return ByteString.copyFromUtf8(text);
@@ -90,7 +90,7 @@ public final class TikvWork {
             ensure(reader.get(key(7), after).equals(bytes("value7")), "get");
             ensure(reader.get(key(7), before).isEmpty(), "get before the commit");
             ensure(reader.scan(key(0), bytes("javb"), after).size() == 300, "scan");
-            // Half a transaction: whoever reads its keys finishes it once it has expired.
+            // An incomplete transaction: a reader resolves its locks after the lock TTL expires.
             long lost = session.getTimestamp().getVersion();
             try (TwoPhaseCommitter committer = new TwoPhaseCommitter(session, lost, 100)) {
                 committer.prewritePrimaryKey(ConcreteBackOffer.newCustomBackOff(5000), primary, "lost".getBytes());
