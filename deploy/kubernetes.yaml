@@ -50,7 +50,7 @@ spec:
         - { name: certs, secret: { secretName: node, defaultMode: 288 } }
       containers:
         - name: pd
-          image: rutile:0.2.0
+          image: rutile:0.3.0
           args:
             - pd
             - --name=$(POD)
@@ -116,7 +116,7 @@ spec:
         - { name: certs, secret: { secretName: node, defaultMode: 288 } }
       containers:
         - name: kv
-          image: rutile:0.2.0
+          image: rutile:0.3.0
           args:
             - kv
             - --data-dir=data
@@ -176,7 +176,7 @@ spec:
         - { name: certs, secret: { secretName: node, defaultMode: 288 } }
       containers:
         - name: sql
-          image: rutile:0.2.0
+          image: rutile:0.3.0
           args:
             - sql
             - --addr=0.0.0.0:4000
