@@ -1,6 +1,5 @@
 //! A statement context without a cluster or a session, for unit tests.
 
-use std::fmt::Write as _;
 use std::sync::Arc;
 use std::sync::OnceLock;
 

@@ -12,15 +12,9 @@ pub mod operator;
 pub mod system_tables;
 pub mod writer;
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
-use arrow::record_batch::RecordBatch;
-use datafusion_execution::TaskContext;
-use futures::stream::BoxStream;
-use futures::{StreamExt, TryStreamExt};
-use rutile_client::ReadView;
-use rutile_expr::EvalContext;
-use rutile_expr::types::Datum;
+use futures::TryStreamExt;
 
 use self::dml::delete;
 use self::dml::insert;
@@ -30,10 +24,10 @@ use self::operator::explain;
 use self::operator::limit;
 use self::operator::prepare;
 use self::operator::scan::point_get;
-use rutile_error::{Error, Result};
+use rutile_error::Result;
 use rutile_planner::context::{Output, Rows, StatementContext};
-use rutile_planner::plan::physical::{PhysicalNode, PhysicalPlan, TableAccess};
-use rutile_planner::plan::{Plan, PlanBody, SubqueryKind};
+use rutile_planner::plan::physical::PhysicalNode;
+use rutile_planner::plan::{Plan, PlanBody};
 
 /// Runs a statement.
 pub async fn execute(plan: &Plan, statement: &Arc<StatementContext>) -> Result<Output> {

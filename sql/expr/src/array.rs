@@ -8,11 +8,11 @@ use arrow::array::{
     StringBuilder, UInt32Array, UInt64Array, UInt64Builder,
 };
 use arrow::compute::take;
-use arrow::datatypes::{DataType, i256};
-use ethnum::I256;
 use arrow::datatypes::SchemaRef;
+use arrow::datatypes::{DataType, i256};
 use arrow::record_batch::RecordBatch;
 use arrow::record_batch::RecordBatchOptions;
+use ethnum::I256;
 
 use crate::error::{Error, Result};
 use crate::types::field_type::{DECIMAL_PRECISION_MAX, Family};
@@ -294,4 +294,3 @@ pub fn of_arrays(schema: &SchemaRef, arrays: Vec<ArrayRef>, rows: usize) -> Resu
     let options = RecordBatchOptions::new().with_row_count(Some(rows));
     Ok(RecordBatch::try_new_with_options(SchemaRef::clone(schema), arrays, &options)?)
 }
-

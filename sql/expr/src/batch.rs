@@ -1,14 +1,14 @@
 //! Conditions and computed columns over a batch.
 
-use arrow::array::{Array, ArrayRef, BooleanArray};
+use arrow::array::{Array, BooleanArray};
 use arrow::compute::filter_record_batch;
 use arrow::datatypes::SchemaRef;
-use arrow::record_batch::{RecordBatch, RecordBatchOptions};
+use arrow::record_batch::RecordBatch;
 
+use crate::array::of_arrays;
 use crate::context::EvalContext;
 use crate::error::Result;
 use crate::expr::Expr;
-use crate::array::of_arrays;
 
 /// The rows for which all conditions are true. Each condition sees only what those before it let pass.
 pub fn filter(mut batch: RecordBatch, predicates: &[Expr], ctx: &EvalContext) -> Result<RecordBatch> {
@@ -42,4 +42,3 @@ pub fn project(
     }
     of_arrays(schema, arrays, input.num_rows())
 }
-

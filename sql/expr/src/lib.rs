@@ -32,10 +32,10 @@ pub mod row;
 pub mod sql_mode;
 pub mod stage;
 pub mod store_plan;
-pub mod types;
-pub mod xml;
 #[cfg(test)]
 mod tests;
+pub mod types;
+pub mod xml;
 
 pub use self::expr::eval::{Input, Value};
 pub use self::sql_mode::SqlMode;

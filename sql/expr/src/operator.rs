@@ -26,7 +26,6 @@ use futures::StreamExt;
 use futures::stream::BoxStream;
 use parking_lot::Mutex;
 
-use crate::batch;
 use crate::error::Result;
 use crate::memory::{Memory, SortMemory};
 

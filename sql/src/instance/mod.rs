@@ -8,14 +8,12 @@ pub(crate) mod gc;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
-use bytes::Bytes;
 use dashmap::DashMap;
 use parking_lot::{Mutex, RwLock};
-use rutile_client::{Client, Transaction};
-use rutile_expr::{Budget, Stage};
-use tokio::sync::OnceCell;
+use rutile_client::Client;
+use rutile_expr::Budget;
 use tokio_util::sync::CancellationToken;
 
 use self::account_usage::AccountUse;
@@ -33,12 +31,10 @@ use rutile_catalog::statistics::Statistics;
 use rutile_catalog::statistics::worker::AutoAnalyze;
 use rutile_error::{Error, Result};
 use rutile_monitor::audit::AuditLog;
-use rutile_monitor::secrets;
 use rutile_monitor::slow_log;
 use rutile_monitor::slow_log::SlowLog;
 use rutile_monitor::statements::Statements;
-use rutile_planner::context::{Process, StatementTxn};
-use rutile_planner::plan::Plan;
+use rutile_planner::context::Process;
 
 /// The MySQL version whose behaviour this server has, with our own behind it.
 pub const VERSION: &str = concat!("8.4.6-rutile-", env!("CARGO_PKG_VERSION"));

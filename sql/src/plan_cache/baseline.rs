@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-use futures::StreamExt;
 use parking_lot::Mutex;
 use quick_cache::sync::Cache;
 

@@ -6,30 +6,17 @@ mod planning_time;
 
 use std::fmt::Write as _;
 use std::path::Path;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
-use async_trait::async_trait;
-use parking_lot::Mutex;
-use rutile_client::{
-    Client, PdRequest, PdResponse, StoreRequest, StoreResponse, Timestamp, Transport, TransportError, TxnMode,
-};
-use rutile_expr::types::{Collation, Datum, FieldType};
-use rutile_expr::{Budget, EvalContext};
-use rutile_proto::ids::{ClusterId, StoreId};
-use tokio_util::sync::CancellationToken;
+use rutile_expr::types::{Collation, FieldType};
 
 use crate::test_context::context;
-use rutile_catalog::model::{DatabaseId, DatabaseInfo, InfoSchema, TableId, TableInfo};
-use rutile_catalog::privilege::{Access, AccountName};
-use rutile_catalog::temporary::TemporaryTables;
-use rutile_error::{Error, Result};
+use rutile_catalog::model::{TableId, TableInfo};
+use rutile_error::Result;
 use rutile_parser::ParseOptions;
 use rutile_parser::ast;
 use rutile_parser::parse_first;
 use rutile_planner::binder::{BindContext, plan};
-use rutile_planner::context::{
-    Effects, Environment, Process, Settings, StatementContext, StatementTxn, VariableScope,
-};
 use rutile_planner::plan::explain::describe;
 use rutile_planner::plan::explain_format::node_rows;
 

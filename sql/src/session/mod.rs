@@ -33,7 +33,6 @@ use rutile_client::Client;
 
 pub use self::outcome::{OkInfo, QueryResult, ResultSet, StateChange};
 use self::planning::baseline;
-use self::planning::non_prepared;
 use self::statement::set;
 use self::statement::table_locks;
 use self::transaction::tracking;

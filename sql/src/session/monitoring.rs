@@ -10,9 +10,9 @@ use rutile_expr::context::Level;
 use serde_json::json;
 
 use super::{Request, Session};
-use crate::instance::{Instance, now_micros};
+use crate::instance::now_micros;
 use crate::plan_cache::TextPlan;
-use crate::variables::{Value, Values, lookup, value_in};
+use crate::variables::{Value, lookup, value_in};
 use rutile_error::{Error, Result};
 use rutile_monitor::statements::Summary;
 use rutile_monitor::{Execution, audit, secrets, slow_log};

@@ -14,7 +14,6 @@ use super::Request;
 use super::Session;
 use crate::plan_cache::CachedPlan;
 use rutile_error::{Error, Result};
-use rutile_executor::operator::scan::point_read::PointRead;
 use rutile_monitor::statements::Summary;
 use rutile_parser::Parsed;
 use rutile_parser::ast::PrepareSource;
@@ -23,9 +22,8 @@ use rutile_parser::parse_first;
 use rutile_parser::stack::DEEP;
 use rutile_parser::stack::apart;
 use rutile_planner::context::StatementTxn;
-use rutile_planner::context::{PlanSettings, StatementContext};
 use rutile_planner::plan::Schema;
-use rutile_planner::plan::{Plan, SchemaRef};
+use rutile_planner::plan::SchemaRef;
 
 /// One prepared statement.
 pub struct Prepared {

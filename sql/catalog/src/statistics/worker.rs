@@ -13,8 +13,8 @@ use super::build::{self, ShownBuckets};
 use super::sample;
 use super::server::Statistics;
 use super::store::{self, StoredStats};
-use crate::service::Catalog;
 use crate::model::{ColumnId, TableId, TableInfo, TableKind};
+use crate::service::Catalog;
 use rutile_error::panic::contained;
 use rutile_error::{Error, Result};
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use rutile_expr::convert::assignment;
 use rutile_expr::convert::assignment::Target;
-use rutile_expr::types::{Datum, FieldType, MysqlType, Time};
+use rutile_expr::types::{Datum, FieldType, MysqlType};
 use rutile_expr::{EvalContext, Expr, Input, OnBadValue};
 
 use super::array_key;

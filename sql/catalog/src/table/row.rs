@@ -13,7 +13,6 @@ use rutile_expr::types::{Datum, MysqlType};
 use rutile_proto::codec;
 
 use super::constraint::origin_default;
-use super::row;
 use crate::model::timestamp::{from_storage, to_storage};
 use crate::model::{HandleKind, TableId, TableInfo};
 use rutile_error::{Error, Result};

@@ -20,7 +20,6 @@ use std::sync::OnceLock;
 use arrow::record_batch::RecordBatch;
 use datafusion_execution::TaskContext;
 use futures::StreamExt;
-use futures::TryStreamExt;
 use futures::stream::BoxStream;
 use rutile_client::ReadView;
 use rutile_expr::EvalContext;

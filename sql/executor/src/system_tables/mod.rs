@@ -16,22 +16,17 @@ mod views;
 
 pub use tables::{next_auto_id, row_count};
 
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 use arrow::record_batch::{RecordBatch, RecordBatchOptions};
 use rutile_expr::array::array_of;
-use rutile_expr::types::{Collation, Datum, FieldType, MysqlType};
+use rutile_expr::types::{Datum, FieldType};
 
 use asked::Asked;
 use rutile_expr::Expr;
 
-use rutile_catalog::model::{
-    ColumnDefault, ColumnId, ColumnInfo, DatabaseId, DatabaseInfo, HandleKind, IndexId, SchemaState, TableId,
-    TableInfo, TableKind, ViewAlgorithm, ViewInfo,
-};
+use rutile_catalog::model::{ColumnInfo, DatabaseInfo, TableInfo, TableKind};
 use rutile_catalog::privilege::{Access, Privileges};
-use rutile_catalog::system_schema::column;
-use rutile_catalog::system_schema::text;
 use rutile_error::{Error, Result};
 use rutile_planner::context::StatementContext;
 

@@ -97,7 +97,11 @@ pub fn batch_of(columns: Vec<ArrayRef>, rows: usize) -> Result<RecordBatch> {
 
 /// The batch with all columns decoded.
 pub fn plain(rows: &RecordBatch, schema: &SchemaRef) -> Result<RecordBatch> {
-    crate::array::of_arrays(schema, rows.columns().iter().map(decode).collect::<Result<_>>()?, rows.num_rows())
+    crate::array::of_arrays(
+        schema,
+        rows.columns().iter().map(decode).collect::<Result<_>>()?,
+        rows.num_rows(),
+    )
 }
 
 /// The coded column that an expression is.

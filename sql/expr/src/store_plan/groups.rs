@@ -17,7 +17,6 @@ use datafusion_physical_plan::aggregates::order::GroupOrdering;
 use futures::{StreamExt, TryStreamExt};
 
 use super::aggregate::{Computed, Grouping, Stage};
-use crate::batch;
 use crate::error::Result;
 use crate::expr::Expr;
 use crate::expr::dictionary;

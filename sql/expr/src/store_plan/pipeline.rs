@@ -10,7 +10,6 @@ use datafusion_common::Result as DfResult;
 use datafusion_execution::TaskContext;
 use datafusion_physical_expr_common::sort_expr::PhysicalSortExpr;
 use futures::StreamExt;
-use futures::stream::BoxStream;
 use rand::Rng as _;
 
 use super::Step;

@@ -1,6 +1,6 @@
 //! WEIGHT_STRING() of every collation, compared with MySQL's results.
 
-use crate::{Charset, Collation};
+use crate::Collation;
 use crate::convert::convert_charset;
 
 /// `weights/check.txt` has MySQL's checksums over the weights of some characters and pairs of letters and marks.
@@ -13,11 +13,9 @@ fn every_collation_weighs_as_in_mysql() {
     let pairs = first.flat_map(|a| letters.iter().map(move |b| (*a, *b)));
     let pairs = pairs.map(|(a, b)| (format!("{},{}", a as u32, b as u32), format!("{a}{b}")));
     // The selectors of variants have weights of unlisted characters here, which are in stored keys.
-    let chars =
-        (0..0x11_0000).filter(|code| !(0xE0100..=0xE01EF).contains(code)).filter_map(char::from_u32);
+    let chars = (0..0x11_0000).filter(|code| !(0xE0100..=0xE01EF).contains(code)).filter_map(char::from_u32);
     let chars = chars.map(|c| ((c as u32).to_string(), c.to_string()));
-    let texts =
-        chars.chain(pairs).filter(|(name, _)| crc32fast::hash(name.as_bytes()).is_multiple_of(512));
+    let texts = chars.chain(pairs).filter(|(name, _)| crc32fast::hash(name.as_bytes()).is_multiple_of(512));
     let texts: Vec<(String, String)> = texts.collect();
     let is_wrong = |line: &&str| {
         let (name, expected) = line.split_once(' ').unwrap();

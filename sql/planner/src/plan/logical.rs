@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use rutile_expr::types::json;
 use rutile_expr::types::{Collation, FieldType};
 use rutile_expr::{Expr, agg, window};
 

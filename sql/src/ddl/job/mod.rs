@@ -27,7 +27,7 @@ use rutile_expr::context::Level;
 
 use rutile_catalog::Catalog;
 use rutile_catalog::meta;
-use rutile_catalog::model::job::{Job, JobId, JobSettings, JobState, Stage, Work};
+use rutile_catalog::model::job::{Job, JobId, JobState, Stage, Work};
 use rutile_catalog::model::{Change, InfoSchema, SchemaState, TableId, TableInfo};
 use rutile_catalog::service::{Ids, now_ms};
 use rutile_catalog::table::row;

@@ -13,7 +13,7 @@ use crate::ddl::definition::create_table;
 use crate::ddl::definition::foreign_key::Place;
 use crate::test_context;
 use rutile_catalog::metadata_lock::Usage;
-use rutile_catalog::model::job::{JobSettings, Stage, Work};
+use rutile_catalog::model::job::{Stage, Work};
 use rutile_catalog::model::{ColumnDefault, ColumnId, IndexId, TableId, TableInfo};
 use rutile_parser::ParseOptions;
 use rutile_parser::ast::Statement;

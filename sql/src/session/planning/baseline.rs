@@ -3,12 +3,10 @@
 //! and no longer than the old one took. Only if it is done by then does it take the old one's place.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use futures::StreamExt;
 use parking_lot::Mutex;
-use quick_cache::sync::Cache;
 use rutile_client::TxnMode;
 use tokio_util::sync::CancellationToken;
 

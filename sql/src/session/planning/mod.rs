@@ -5,12 +5,8 @@ pub mod non_prepared;
 
 use std::sync::Arc;
 
-use rutile_client::{Client, Transaction};
-use rutile_expr::EvalContext;
-
-use rutile_catalog::model::{InfoSchema, TableInfo};
-use rutile_error::{Error, Result};
-use rutile_executor::writer::duplicate_of_key;
+use rutile_catalog::model::TableInfo;
+use rutile_error::Result;
 use rutile_parser::ParseOptions;
 use rutile_parser::ast::{ExplainTarget, Statement};
 use rutile_parser::parse_one;

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use quick_cache::sync::Cache;
 use rutile_client::TxnMode;
 use rutile_expr::Expr;
 use rutile_expr::types::{Datum, MysqlType};

@@ -48,7 +48,7 @@ impl CteScope {
 
 impl Binder<'_> {
     /// Binds an expression that may read itself.
-    pub(crate) fn bind_recursive(
+    pub(super) fn bind_recursive(
         &mut self,
         cte: &CteScope,
         query: &ast::Query,
@@ -134,7 +134,7 @@ impl Binder<'_> {
     }
 
     /// A block of the expression reads the expression.
-    pub(crate) fn read_itself(&mut self, cte: &CteScope) -> Result<CteRead> {
+    pub(super) fn read_itself(&mut self, cte: &CteScope) -> Result<CteRead> {
         let name = cte.name.clone();
         let Some(itself) = &cte.itself else { return Err(Error::internal("no recursion to read from")) };
         let mut itself = itself.borrow_mut();
