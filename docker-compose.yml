@@ -1,4 +1,4 @@
-# README's three machines as containers: three placement drivers, three stores, two SQL servers.
+# The cluster of docs/operations/cluster.md in containers: three PD members, three stores, two SQL servers.
 # They have a network of their own and no certificates; deploy/kubernetes.yaml shows the same with them.
 #   docker compose up -d --build
 #   mysql -h 127.0.0.1 -P 4000 -u root -p     (the second SQL server: -P 4001)

@@ -1,4 +1,4 @@
-# For README's three machines. Prometheus needs the authority's certificate, and none of its own.
+# For the cluster in docs/operations/cluster.md. Prometheus needs the CA certificate, but none of its own.
 global: { scrape_interval: 15s }
 rule_files: [alerts.yaml]
 scrape_configs:

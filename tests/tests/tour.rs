@@ -1,35 +1,311 @@
-//! README's tour of three machines, as it is written: each machine is a network namespace with a shell of its own.
+//! Documentation tests: run the shell examples of the Markdown files, and check their relative links.
+//!
+//! | fenced block | treatment |
+//! |---|---|
+//! | `sh`, starting with `# on machine N` | runs on the example cluster; list the page in `CLUSTER_PAGES` |
+//! | any other `sh` | runs against a playground; list the page in `PLAYGROUND_PAGES` |
+//! | `text` directly after `sh` | must equal the output of that `sh` block |
+//! | `console` | is not run |
+//!
+//! Each machine is a network namespace with its own shell, so examples can use the documented addresses
+//! and ports.
 
+use std::collections::{HashMap, HashSet};
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use rutile_tests::{process, tools};
 
-const MACHINES: usize = 4;
+/// Pages whose examples run against a new playground, with strings that their output must contain.
+const PLAYGROUND_PAGES: &[(&str, &[&str])] = &[
+    ("README.md", &["2.42"]),
+    ("docs/getting-started.md", &["2.42", "127.0.0.1:20160"]),
+    ("docs/migrating-from-mysql.md", &["2\tGrace", "2\tchocolate\t3.50"]),
+    ("docs/key-value-api.md", &["b'hello'", "(b'account/grace', b'30')"]),
+    ("docs/operations/backup.md", &["2\tchocolate"]),
+    ("docs/operations/monitoring.md", &["rutile_sql_questions", "SELECT SLEEP(0.6)", "exec_count"]),
+    ("docs/operations/schema-changes.md", &["chocolate"]),
+    ("docs/operations/security.md", &["tls.key", "GRANT SELECT, INSERT, UPDATE, DELETE"]),
+    ("docs/operations/tuning.md", &["FORCE INDEX", "memory_quota_total_bytes", "Rutile_memory"]),
+];
+/// Pages whose `# on machine` examples run, in this order, on one cluster.
+const CLUSTER_PAGES: &[&str] = &["docs/operations/cluster.md", "docs/operations/backup.md"];
+
+const CLUSTER_MACHINES: usize = 4;
 const READY_TIMEOUT: Duration = Duration::from_secs(90);
 const PD: &str = "10.42.0.1:2379,10.42.0.2:2379,10.42.0.3:2379";
-/// Whether every region that `rutile ctl regions` lists has three peers, and none that is still a learner.
+/// Succeeds if every region listed by `rutile ctl regions` has three peers and no learner.
 const HAS_THREE_PEERS: &str =
     r#"awk 'NR > 1 && (/learner/ || split($6, peers, ",") != 3) { lacks = 1 } END { exit lacks }'"#;
+
+#[test]
+fn playground_examples_work_as_written() -> Result<()> {
+    if !["ip", "mysql", "curl"].into_iter().all(tools::have) {
+        return Ok(());
+    }
+    for (page, expected) in PLAYGROUND_PAGES {
+        let root = tempfile::tempdir()?;
+        let Some(network) = Network::new(1) else { return Ok(()) };
+        let mut shell = Shell::open(&network, 1, root.path())?;
+        shell.run("rutile playground >playground.log 2>&1 &")?;
+        shell.wait_for("mysql -h 127.0.0.1 -P 4000 -u root -e 'SELECT 1'")?;
+
+        let mut printed = String::new();
+        for example in Page::read(page)?.examples.iter().filter(|example| example.machines().is_empty()) {
+            printed += &shell.run_example(example)?;
+        }
+        for text in *expected {
+            ensure!(printed.contains(text), "the examples of {page} did not print {text:?}");
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn cluster_examples_work_as_written() -> Result<()> {
+    if !["ip", "mysql", "curl"].into_iter().all(tools::have) {
+        return Ok(());
+    }
+    let root = tempfile::tempdir()?;
+    let Some(network) = Network::new(CLUSTER_MACHINES) else { return Ok(()) };
+    let mut shells =
+        (1..=CLUSTER_MACHINES).map(|n| Shell::open(&network, n, root.path())).collect::<Result<Vec<_>>>()?;
+    shells[3].run("moto_server -H 10.42.0.4 -p 9000 >s3.log 2>&1 &")?;
+    shells[3].wait_for("curl -f -X PUT http://10.42.0.4:9000/backups")?;
+
+    let pages = CLUSTER_PAGES.iter().map(Page::read).collect::<Result<Vec<_>>>()?;
+    let mut printed = String::new();
+    let mut is_machine_lost = false;
+    for example in pages.iter().flat_map(|page| &page.examples) {
+        let machines = example.machines();
+        for &machine in &machines {
+            printed += &shells[machine - 1].run_example(example)?;
+        }
+        for &machine in &machines {
+            wait_for_started_processes(&mut shells[machine - 1], &example.script)?;
+        }
+        is_machine_lost |= example.script.contains("kill -9");
+        // The page tells the reader to wait for full replication before killing a machine.
+        if !is_machine_lost && example.script.contains(" regions") {
+            shells[0].wait_for(&format!("rutile ctl --pd {PD} regions | {HAS_THREE_PEERS}"))?;
+        }
+    }
+    for text in ["tea", "chocolate", "coffee", "The backup is good"] {
+        ensure!(printed.contains(text), "the cluster examples did not print {text:?}");
+    }
+
+    let query = "SELECT COUNT(*) FROM shop.item JOIN shop_before.item b USING (id)";
+    let restored_rows = shells[0].run(&format!("mysql -h 10.42.0.1 -P 4000 -u root -N -e '{query}'"))?;
+    assert_eq!(restored_rows.trim(), "3");
+    Ok(())
+}
+
+#[test]
+fn every_shell_example_is_run() -> Result<()> {
+    let mut not_run = Vec::new();
+    for path in markdown_files(Path::new(""))? {
+        for example in Page::read(&path)?.examples {
+            let is_run = if example.machines().is_empty() {
+                PLAYGROUND_PAGES.iter().any(|(page, _)| path == Path::new(page))
+            } else {
+                CLUSTER_PAGES.iter().any(|page| path == Path::new(page))
+            };
+            if !is_run {
+                not_run.push(example.location);
+            }
+        }
+    }
+    ensure!(
+        not_run.is_empty(),
+        "no test runs these `sh` blocks; list the page in {}, or fence them as `console`:\n{}",
+        file!(),
+        not_run.join("\n")
+    );
+    Ok(())
+}
+
+#[test]
+fn relative_links_resolve() -> Result<()> {
+    let mut broken = Vec::new();
+    for path in markdown_files(Path::new(""))? {
+        for link in Page::read(&path)?.links() {
+            if link.contains("://") || link.starts_with("mailto:") {
+                continue;
+            }
+            let (file, anchor) = link.split_once('#').unwrap_or((&link, ""));
+            let target = if file.is_empty() { path.clone() } else { path.with_file_name(file) };
+            if !repository().join(&target).exists() {
+                broken.push(format!("{}: {link}: no such file", path.display()));
+            } else if !anchor.is_empty()
+                && is_markdown(&target)
+                && !Page::read(&target)?.anchors().contains(anchor)
+            {
+                broken.push(format!("{}: {link}: no such heading", path.display()));
+            }
+        }
+    }
+    ensure!(broken.is_empty(), "broken links:\n{}", broken.join("\n"));
+    Ok(())
+}
+
+/// Waits until the processes that `script` started in the background are serving.
+fn wait_for_started_processes(shell: &mut Shell, script: &str) -> Result<()> {
+    let host = format!("10.42.0.{}", shell.machine);
+    if script.contains("rutile pd ") {
+        shell.wait_for(&format!("rutile ctl --pd {PD} tso"))?;
+    }
+    if script.contains("rutile kv ") {
+        shell.wait_for(&format!("rutile ctl --pd {PD} stores | grep -q '{host}:20160.*Up'"))?;
+    }
+    if script.contains("rutile sql ") {
+        shell.wait_for(&format!("mysql -h {host} -P 4000 -u root -e 'SELECT 1'"))?;
+    }
+    Ok(())
+}
+
+fn repository() -> PathBuf {
+    tools::clients_dir().join("../..")
+}
+
+fn is_markdown(path: &Path) -> bool {
+    path.extension().is_some_and(|extension| extension == "md")
+}
+
+/// Lists the Markdown files below `dir`, skipping hidden and build directories. All paths are relative to
+/// the repository root.
+fn markdown_files(dir: &Path) -> Result<Vec<PathBuf>> {
+    let mut files = Vec::new();
+    for entry in std::fs::read_dir(repository().join(dir))? {
+        let entry = entry?;
+        let name = entry.file_name();
+        let path = dir.join(&name);
+        if name.to_string_lossy().starts_with('.') || name == "target" {
+            continue;
+        }
+        if entry.file_type()?.is_dir() {
+            files.extend(markdown_files(&path)?);
+        } else if is_markdown(&path) {
+            files.push(path);
+        }
+    }
+    files.sort();
+    Ok(files)
+}
+
+/// A block fenced as `sh`.
+struct Example {
+    /// The file and line of the opening fence.
+    location: String,
+    script: String,
+    /// The `text` block that directly follows the example.
+    output: Option<String>,
+}
+
+impl Example {
+    /// The machines named by a first line such as `# on machines 1, 2 and 3`; empty if there is no such line.
+    fn machines(&self) -> Vec<usize> {
+        let list = self.script.lines().next().and_then(|line| line.strip_prefix("# on machine"));
+        list.unwrap_or_default().split([' ', ',']).filter_map(|word| word.parse().ok()).collect()
+    }
+}
+
+/// A Markdown file.
+struct Page {
+    /// The text outside fenced blocks.
+    prose: String,
+    examples: Vec<Example>,
+}
+
+impl Page {
+    /// Parses the file at `path`, which is relative to the repository root.
+    fn read(path: impl AsRef<Path>) -> Result<Page> {
+        let path = path.as_ref();
+        let text = std::fs::read_to_string(repository().join(path))
+            .with_context(|| format!("read {}", path.display()))?;
+        let mut page = Page { prose: String::new(), examples: Vec::new() };
+        let mut follows_example = false;
+        let mut lines = text.lines().zip(1..);
+        while let Some((line, number)) = lines.next() {
+            let Some(language) = line.trim().strip_prefix("```") else {
+                follows_example &= line.is_empty();
+                page.prose.extend([line, "\n"]);
+                continue;
+            };
+            let location = format!("{}:{number}", path.display());
+            let indent = &line[..line.len() - line.trim_start().len()];
+            let mut body = String::new();
+            loop {
+                let (line, _) = lines.next().with_context(|| format!("{location}: unclosed block"))?;
+                if line.trim() == "```" {
+                    break;
+                }
+                body.extend([line.strip_prefix(indent).unwrap_or(line), "\n"]);
+            }
+            match (language, page.examples.last_mut()) {
+                ("sh", _) => page.examples.push(Example { location, script: body, output: None }),
+                ("text", Some(example)) if follows_example => example.output = Some(body),
+                _ => {}
+            }
+            follows_example = language == "sh";
+        }
+        Ok(page)
+    }
+
+    /// The targets of inline links, images and link reference definitions.
+    fn links(&self) -> Vec<String> {
+        let mut links = Vec::new();
+        for paragraph in self.prose.split("\n\n") {
+            // Every second piece between backticks is a code span.
+            let text: String = paragraph.split('`').step_by(2).collect();
+            let inline = text.split("](").skip(1).filter_map(|rest| rest.split(')').next());
+            let definitions = text.lines().filter_map(|line| {
+                let (label, target) = line.strip_prefix('[')?.split_once("]: ")?;
+                (!label.starts_with('^') && !label.contains(']')).then_some(target)
+            });
+            // A title may follow the target.
+            let targets = inline.chain(definitions).filter_map(|target| target.split_whitespace().next());
+            links.extend(targets.map(str::to_owned));
+        }
+        links
+    }
+
+    /// The anchors that GitHub generates for the headings.
+    fn anchors(&self) -> HashSet<String> {
+        let mut counts = HashMap::<String, usize>::new();
+        let mut anchors = HashSet::new();
+        for heading in self.prose.lines().filter(|line| line.starts_with('#')) {
+            let title = heading.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
+            let slug = title.replace(|c: char| !c.is_alphanumeric() && c != '-' && c != '_', "");
+            let count = counts.entry(slug.clone()).or_default();
+            anchors.insert(if *count == 0 { slug } else { format!("{slug}-{count}") });
+            *count += 1;
+        }
+        anchors
+    }
+}
 
 fn ip(arguments: &[&str]) -> Result<String> {
     tools::run(Command::new("ip").args(arguments))
 }
 
-/// Namespaces on one switch; gone when dropped, with everything that runs in them.
+/// Network namespaces connected by a bridge. Dropping the network kills all processes in it.
 struct Network {
     prefix: String,
+    machines: usize,
 }
 
 impl Network {
-    /// `None` where namespaces are not permitted.
-    fn new() -> Option<Network> {
-        let network = Network { prefix: format!("tour{}", std::process::id()) };
+    /// Creates the machines `10.42.0.1` and up. Returns `None` if namespaces are not permitted.
+    fn new(machines: usize) -> Option<Network> {
+        static NEXT_ID: AtomicUsize = AtomicUsize::new(0);
+        let prefix = format!("docs{}-{}", std::process::id(), NEXT_ID.fetch_add(1, Ordering::Relaxed));
+        let network = Network { prefix, machines };
         if let Err(error) = network.build() {
-            eprintln!("SKIPPED: the tour needs network namespaces, which this machine refuses: {error:#}");
+            eprintln!("SKIPPED: the documentation examples need network namespaces: {error:#}");
             return None;
         }
         Some(network)
@@ -40,7 +316,7 @@ impl Network {
         ip(&["netns", "add", &switch])?;
         ip(&["-n", &switch, "link", "add", "br0", "type", "bridge"])?;
         ip(&["-n", &switch, "link", "set", "br0", "up"])?;
-        for n in 1..=MACHINES {
+        for n in 1..=self.machines {
             let (machine, port) = (self.name(n), format!("p{n}"));
             ip(&["netns", "add", &machine])?;
             ip(&[
@@ -62,7 +338,7 @@ impl Network {
 
 impl Drop for Network {
     fn drop(&mut self) {
-        for machine in 0..=MACHINES {
+        for machine in 0..=self.machines {
             let name = self.name(machine);
             for pid in ip(&["netns", "pids", &name]).unwrap_or_default().split_whitespace() {
                 let _ = Command::new("kill").args(["-9", pid]).output();
@@ -87,8 +363,9 @@ impl Shell {
         std::fs::create_dir(&dir)?;
         let binary = process::binary()?;
         let path = format!(
-            "{}:{}",
-            binary.parent().context("the binary has a folder")?.display(),
+            "{}:{}:{}",
+            binary.parent().context("the binary has no directory")?.display(),
+            tools::python().parent().context("Python has no directory")?.display(),
             std::env::var("PATH").unwrap_or_default()
         );
         let mut child = Command::new("ip")
@@ -109,11 +386,13 @@ impl Shell {
             stdout: BufReader::new(stdout.context("stdout")?),
         };
         shell.run("trap 'echo FAILED: $BASH_COMMAND' ERR")?;
-        shell.run(r#"export no_proxy=10.42.0.4 NO_PROXY=10.42.0.4; scp() { local to=${3##*.}; cp -r "$2" "../${to/://}"; }"#)?;
+        shell.run("unset {http,https,all}_proxy {HTTP,HTTPS,ALL}_PROXY")?;
+        // The machines share a file system: `scp -r DIR 10.42.0.N:TARGET` copies to `../N/TARGET`.
+        shell.run(r#"scp() { local to=${3##*.}; cp -r "$2" "../${to/://}"; }"#)?;
         Ok(shell)
     }
 
-    /// What a block prints on its standard output; a command that fails is an error.
+    /// Runs commands and returns their standard output. Fails if any command fails.
     fn run(&mut self, block: &str) -> Result<String> {
         const END: &str = "-- end of the block --";
         writeln!(self.stdin, "{block}\necho '{END}'")?;
@@ -121,13 +400,29 @@ impl Shell {
         loop {
             let mut line = String::new();
             ensure!(self.stdout.read_line(&mut line)? > 0, "the shell of machine {} ended", self.machine);
-            if line.trim_end() == END {
+            if let Some(unterminated_line) = line.trim_end().strip_suffix(END) {
+                text.push_str(unterminated_line);
                 break;
             }
             text.push_str(&line);
         }
         ensure!(!text.contains("FAILED: "), "machine {}:\n{block}\n{text}{}", self.machine, self.logs());
         Ok(text)
+    }
+
+    /// Runs an example, and compares its output with the output shown on the page, if there is any.
+    fn run_example(&mut self, example: &Example) -> Result<String> {
+        let script = example.script.replace("\nN=1 ", &format!("\nN={} ", self.machine));
+        let output = self.run(&script).with_context(|| example.location.clone())?;
+        eprintln!("{}\n{script}{output}", example.location);
+        if let Some(shown) = &example.output {
+            ensure!(
+                output == *shown,
+                "{}: the page shows\n{shown}but the output is\n{output}",
+                example.location
+            );
+        }
+        Ok(output)
     }
 
     /// Repeats a command until it succeeds.
@@ -148,7 +443,9 @@ impl Shell {
 
     fn logs(&self) -> String {
         let read = |name: &str| std::fs::read_to_string(self.dir.join(name)).unwrap_or_default();
-        ["pd.log", "kv.log", "sql.log"].map(|name| format!("\n== {name}\n{}", read(name))).concat()
+        ["playground.log", "pd.log", "kv.log", "sql.log"]
+            .map(|name| format!("\n== {name}\n{}", read(name)))
+            .concat()
     }
 }
 
@@ -157,74 +454,4 @@ impl Drop for Shell {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
-}
-
-/// The blocks of README's section in order, each with the machines it is for.
-fn blocks(readme: &str) -> Result<Vec<(Vec<usize>, String)>> {
-    let (_, rest) = readme.split_once("\n## Operating\n").context("README has no section \"Operating\"")?;
-    let section = rest.split("\n## ").next().unwrap_or_default();
-    let mut blocks = Vec::new();
-    for block in section.split("```sh\n").skip(1) {
-        let (text, _) = block.split_once("```").context("a block without an end")?;
-        let (title, _) = text.split_once('\n').context("an empty block")?;
-        ensure!(title.starts_with("# on machine"), "a block does not say where it runs: {title}");
-        let machines = title.chars().filter_map(|c| c.to_digit(10)).map(|n| n as usize).collect();
-        blocks.push((machines, text.to_owned()));
-    }
-    Ok(blocks)
-}
-
-#[test]
-fn the_tour_of_three_machines_works_as_written() -> Result<()> {
-    if !tools::have("ip") || !tools::have("mysql") {
-        return Ok(());
-    }
-    let Some(network) = Network::new() else { return Ok(()) };
-    let readme = std::fs::read_to_string(tools::clients_dir().join("../../README.md"))?;
-    let root = tempfile::tempdir()?;
-    let mut shells =
-        (1..=MACHINES).map(|n| Shell::open(&network, n, root.path())).collect::<Result<Vec<_>>>()?;
-    let bucket = tools::python().with_file_name("moto_server");
-    shells[3].run(&format!("{} -H 10.42.0.4 -p 9000 >s3.log 2>&1 &", bucket.display()))?;
-    shells[3].wait_for("curl -f -X PUT http://10.42.0.4:9000/backups")?;
-    let mut printed = Vec::new();
-    let mut lost = Vec::new();
-    for (machines, block) in blocks(&readme)? {
-        let mut outputs = String::new();
-        for &machine in &machines {
-            let text = block.replace("\nN=1 ", &format!("\nN={machine} "));
-            outputs += &shells[machine - 1].run(&text)?;
-        }
-        eprintln!("{block}{outputs}");
-        if block.contains("kill -9") {
-            lost = machines.clone();
-        }
-        // What a reader sees to before going on.
-        for machine in machines.into_iter().filter(|machine| !lost.contains(machine)) {
-            let shell = &mut shells[machine - 1];
-            if block.contains("rutile pd ") {
-                shell.wait_for(&format!("rutile ctl --pd {PD} tso"))?;
-            }
-            if block.contains("rutile kv ") {
-                shell.wait_for(&format!(
-                    "rutile ctl --pd {PD} stores | grep -q '10.42.0.{machine}:20160.*Up'"
-                ))?;
-            }
-            if block.contains("rutile sql ") {
-                shell.wait_for(&format!("mysql -h 10.42.0.{machine} -P 4000 -u root -e 'SELECT 1'"))?;
-            }
-        }
-        if lost.is_empty() && block.contains(" regions") {
-            shells[0].wait_for(&format!("rutile ctl --pd {PD} regions | {HAS_THREE_PEERS}"))?;
-        }
-        printed.push(outputs);
-    }
-    let all = printed.concat();
-    for word in ["tea", "chocolate", "coffee", "The backup is good"] {
-        assert!(all.contains(word), "{word} is not in what the tour printed");
-    }
-
-    let rows = shells[0].run("mysql -h 10.42.0.1 -P 4000 -u root -N -e 'SELECT COUNT(*) FROM shop.item JOIN shop_before.item b USING (id)'")?;
-    assert_eq!(rows.trim(), "3");
-    Ok(())
 }
