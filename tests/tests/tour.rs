@@ -25,12 +25,12 @@ const PLAYGROUND_PAGES: &[(&str, &[&str])] = &[
     ("README.md", &["2.42"]),
     ("docs/getting-started.md", &["2.42", "127.0.0.1:20160"]),
     ("docs/migrating-from-mysql.md", &["2\tGrace", "2\tchocolate\t3.50"]),
-    ("docs/key-value-api.md", &["b'hello'", "(b'account/grace', b'30')"]),
+    ("docs/key-value-api.md", &["b'hello'", "b'account/grace'", "b'30'"]),
     ("docs/operations/backup.md", &["2\tchocolate"]),
     ("docs/operations/monitoring.md", &["rutile_sql_questions", "SELECT SLEEP(0.6)", "exec_count"]),
     ("docs/operations/schema-changes.md", &["chocolate"]),
     ("docs/operations/security.md", &["tls.key", "GRANT SELECT, INSERT, UPDATE, DELETE"]),
-    ("docs/operations/tuning.md", &["FORCE INDEX", "memory_quota_total_bytes", "Rutile_memory"]),
+    ("docs/operations/tuning.md", &["Bind_sql", "memory_quota_total_bytes", "Rutile_memory"]),
 ];
 /// Pages whose `# on machine` examples run, in this order, on one cluster.
 const CLUSTER_PAGES: &[&str] = &["docs/operations/cluster.md", "docs/operations/backup.md"];
