@@ -5,7 +5,7 @@
 #   docker compose exec pd1 rutile ctl --pd pd1:2379 stores
 #   docker compose kill kv2                   (the cluster stays available)
 # The root password is set from $RUTILE_ROOT_PASSWORD on first start. If that is empty, one is generated:
-#   docker compose logs | grep "Password of root"
+#   docker compose logs | grep "Root password"
 x-rutile: &rutile
   image: rutile
   build: .

@@ -20,8 +20,8 @@ const PACKAGES: [&str; 17] = [
     "import_sstpb",
 ];
 
-/// Kept out of line: what is rarely set and large, so that the answers of reads stay small in memory, and the requests and answers
-/// of a stream, which otherwise take the room of the largest kind wherever they are moved to.
+/// Fields that are boxed: large and rarely set ones, to keep read responses small, and the stream command
+/// enums, which would otherwise be as large as their largest variant on every move.
 const BOXED: [&str; 5] = [
     "kvrpcpb.KvPair.error",
     "kvrpcpb.GetResponse.error",

@@ -1,4 +1,4 @@
-//! Charts, as SVG within the page. The style sheet colours text and lines, so that they follow dark mode.
+//! Charts, rendered as inline SVG. The style sheet colors text and lines, so that they follow dark mode.
 
 use maud::{Markup, PreEscaped, html};
 use plotters::coord::Shift;
@@ -7,10 +7,10 @@ use plotters::prelude::*;
 use crate::heat::Strip;
 use crate::history::{Period, SLOTS, Sample};
 
-/// Known to the style sheet by these values.
+/// Marker colors that the style sheet matches and overrides.
 const LINE: RGBColor = RGBColor(0, 0, 1);
 const GRID: RGBColor = RGBColor(0, 0, 2);
-/// From cold to hot, and from dark to bright.
+/// Heat map palette, from cold (dark) to hot (bright).
 const HEAT: [(u8, u8, u8); 8] = [
     (40, 22, 78),
     (78, 24, 110),
@@ -42,7 +42,7 @@ fn svg(
     }
 }
 
-/// A value over time, with gaps where it is not known.
+/// Draws a line chart of a value over time, with gaps where data is missing.
 pub fn line(
     label: &str,
     samples: &[Sample],
@@ -64,7 +64,7 @@ pub fn line(
         chart
             .configure_mesh()
             .disable_x_mesh()
-            // With none at all, plotters never ends its search for their places.
+            // With zero light lines, plotters loops forever while placing them.
             .max_light_lines(1)
             .light_line_style(TRANSPARENT)
             .bold_line_style(GRID)
@@ -76,7 +76,7 @@ pub fn line(
             .y_label_formatter(&|value| unit(*value))
             .draw()?;
         for run in points.chunk_by(|a, b| a.0 + 1 == b.0) {
-            // The last one lasts for its slot.
+            // Extend the last point to the end of its slot.
             let end = run.last().map(|(slot, value)| (slot + 1, *value));
             chart.draw_series(LineSeries::new(run.iter().copied().chain(end), LINE.stroke_width(2)))?;
         }
@@ -84,7 +84,8 @@ pub fn line(
     })
 }
 
-/// Time from left to right, keys from top to bottom; `top` uses per second are the brightest.
+/// Draws a heat map with time from left to right and keys from top to bottom. `top` accesses per second get
+/// the brightest color.
 pub fn heat(label: &str, strip: &Strip, top: f64) -> Markup {
     let level = |rate: &f64| {
         (*rate > 0.0).then(|| (((rate / top).sqrt() * HEAT.len() as f64) as usize).min(HEAT.len() - 1))

@@ -1,4 +1,4 @@
-//! What is wrong with a cluster, and what to do about it. Pure.
+//! Cluster health checks: derives problems and advice from a survey. Performs no I/O.
 
 use std::collections::BTreeSet;
 
@@ -12,18 +12,20 @@ const OPEN_FILES_MIN: u64 = 8192;
 const DAY_S: u64 = 86_400;
 const LOG_LAG_MS_MAX: u64 = 60_000;
 
-/// All that is looked at.
+/// Topics that the checks cover.
 pub const TOPICS: [&str; 8] =
     ["processes", "replicas", "clocks", "disks", "limits", "versions", "certificates", "backups"];
 
+/// Severity of a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Level {
-    /// Somebody should see to it.
+    /// Needs attention soon.
     Warning,
-    /// Now.
+    /// Needs immediate attention.
     Problem,
 }
 
+/// A detected problem with advice on how to fix it.
 #[derive(Debug)]
 pub struct Finding {
     pub level: Level,
@@ -35,7 +37,7 @@ pub struct Finding {
 #[derive(Default)]
 struct Findings(Vec<Finding>);
 
-/// The worst first.
+/// Runs all checks and returns the findings, most severe first.
 #[must_use]
 pub fn of(survey: &Survey) -> Vec<Finding> {
     let mut found = Findings::default();
@@ -52,19 +54,19 @@ impl Findings {
     }
 
     fn of_cluster(&mut self, survey: &Survey) {
-        let lost = "Start those that are down. If most are lost for good: rutile recover.";
+        let lost = "Restart the processes that are down. If a majority is permanently lost, run rutile recover.";
         if let Some(reason) = &survey.no_driver {
-            self.add(Level::Problem, "processes", format!("no placement driver leads: {reason}"), lost);
+            self.add(Level::Problem, "processes", format!("PD has no leader: {reason}"), lost);
         }
         if let Some(reason) = &survey.no_catalog {
-            self.add(Level::Problem, "replicas", format!("the stores serve no catalog: {reason}"), lost);
+            self.add(Level::Problem, "replicas", format!("cannot read the catalog from the stores: {reason}"), lost);
         }
         if let Some(count @ 1..) = survey.map.cluster.regions_lacking_replicas {
             self.add(
                 Level::Warning,
                 "replicas",
-                format!("{count} regions lack a replica"),
-                "Stop no store now. They are made anew where a store has room.",
+                format!("{count} regions are under-replicated"),
+                "Do not stop any store. Missing replicas are rebuilt on stores with free space.",
             );
         }
         let told = survey
@@ -78,12 +80,12 @@ impl Findings {
             .map(|release| release.to_string())
             .collect();
         if releases.len() > 1 {
-            let what = format!("releases {} run side by side", Vec::from_iter(releases).join(" and "));
+            let what = format!("mixed versions are running: {}", Vec::from_iter(releases).join(" and "));
             self.add(
                 Level::Warning,
                 "versions",
                 what,
-                "Finish the upgrade: what is new is used once all have it.",
+                "Finish the upgrade. New features are enabled once all processes are upgraded.",
             );
         }
         for log in &survey.logs {
@@ -99,7 +101,7 @@ impl Findings {
                     Level::Problem,
                     "backups",
                     what,
-                    "It goes on when its place answers. BACKUP … CONTINUOUS again gives it new credentials.",
+                    "It resumes when the destination is reachable. Rerun BACKUP … CONTINUOUS to update its credentials.",
                 );
             }
         }
@@ -112,7 +114,7 @@ impl Findings {
                 Level::Problem,
                 "processes",
                 format!("{name} is {}", store.state_name.to_lowercase()),
-                "Start it. If its disk is lost: add a store, then rutile ctl store decommission.",
+                "Restart it. If its disk is lost, add a store and run rutile ctl store decommission.",
             );
         }
         if let Some(percent @ ..15) = (status.available_bytes * 100).checked_div(status.capacity_bytes) {
@@ -124,7 +126,7 @@ impl Findings {
                 if percent < 5 { Level::Problem } else { Level::Warning },
                 "disks",
                 what,
-                "Add a store, or make room: a full one refuses writes.",
+                "Add a store or free disk space. A full store rejects writes.",
             );
         }
     }
@@ -137,47 +139,47 @@ impl Findings {
                     Level::Problem,
                     "certificates",
                     format!("{name}: {reason}"),
-                    "Give it a certificate of this authority with that name: rutile cert node.",
+                    "Issue it a certificate for that name from the cluster's CA with rutile cert node.",
                 );
             }
             Err(reason) => {
                 return self.add(
                     Level::Problem,
                     "processes",
-                    format!("{name} does not answer: {reason}"),
-                    "Start it, or see to the network.",
+                    format!("{name} is unreachable: {reason}"),
+                    "Restart it or check the network.",
                 );
             }
         };
         if ahead_ms.abs() > CLOCK_MS_MAX {
-            let what = format!("the clock of {name} differs by {ahead_ms} ms from the placement driver's");
+            let what = format!("the clock of {name} differs by {ahead_ms} ms from PD's");
             self.add(Level::Warning, "clocks", what, "Run chrony or another NTP client on all machines.");
         }
         if let Some(files @ ..OPEN_FILES_MIN) = vitals.open_files_max {
             self.add(
                 Level::Warning,
                 "limits",
-                format!("{name} may open {files} files"),
-                "Give it 65536: ulimit -n, or LimitNOFILE of systemd.",
+                format!("{name} has an open file limit of {files}"),
+                "Raise it to 65536 with ulimit -n or systemd's LimitNOFILE.",
             );
         }
         let is_local =
             ["127.", "localhost:", "[::1]"].iter().any(|host| name.contains(&format!(" at {host}")));
         match vitals.certificate_expires_s.map(|expires_s| expires_s.saturating_sub(now_s) / DAY_S) {
             Some(days @ ..30) => {
-                let what = format!("the certificate of {name}, or its authority's, has {days} days left");
+                let what = format!("the certificate of {name} or its CA expires in {days} days");
                 self.add(
                     if days < 7 { Level::Problem } else { Level::Warning },
                     "certificates",
                     what,
-                    "Put a new one into its folder (rutile cert node); it needs no restart.",
+                    "Put a new certificate in its directory (rutile cert node). No restart is needed.",
                 );
             }
             None if !is_local && vitals.now_ms > 0 => self.add(
                 Level::Warning,
                 "certificates",
-                format!("{name} lets everybody in"),
-                "Make certificates (rutile cert) and start all processes with --certs.",
+                format!("{name} accepts unauthenticated connections"),
+                "Create certificates (rutile cert) and start all processes with --certs.",
             ),
             _ => {}
         }

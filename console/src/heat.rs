@@ -1,4 +1,4 @@
-//! Which keys are used when. Pure.
+//! Key access heat map, like TiDB's Key Visualizer. Performs no I/O.
 
 use std::collections::BTreeMap;
 
@@ -6,21 +6,22 @@ use crate::history::{Period, SLOTS, Sample};
 use crate::key_samples::Spot;
 use crate::keys::{self, Owner};
 
-/// Of a map: they bound the size of its page.
+/// Limits per heat map, which bound the size of the page.
 const OWNERS_MAX: usize = 20;
 const BANDS_MAX: usize = 40;
 const BANDS_OF_OWNER_MAX: usize = 16;
 
-/// The keys of a table or index, from the least that was used to the greatest, in even bands.
+/// The accessed key range of a table or index, divided into equal bands.
 pub struct Strip {
     pub owner: Owner,
-    /// Uses per second, by band and slot.
+    /// Accesses per second, by band and slot.
     pub bands: Vec<[f64; SLOTS as usize]>,
-    /// The key with the most uses, and its part of all.
+    /// The most accessed key and its share of all accesses.
     pub hottest: (Vec<u8>, f64),
 }
 
-/// The most used owners, in the order of their keys. `weight`: of a spot.
+/// Returns the strips of the most accessed tables and indexes, in key order. `weight` selects the count to
+/// use from each spot.
 pub fn strips(samples: &[Sample], period: Period, weight: impl Fn(&Spot) -> u64) -> Vec<Strip> {
     let mut owners: BTreeMap<Owner, BTreeMap<Vec<u8>, Vec<(usize, f64)>>> = BTreeMap::new();
     let first = period.first_slot();
@@ -36,7 +37,7 @@ pub fn strips(samples: &[Sample], period: Period, weight: impl Fn(&Spot) -> u64)
                 .push((slot, sample.per_second(weight(spot))));
         }
     }
-    // Its hum would be the brightest line of a cluster at rest.
+    // Background catalog traffic would be the brightest line in an idle cluster.
     owners.remove(&Owner::Catalog);
     let sum = |uses: &Vec<(usize, f64)>| uses.iter().map(|(_, rate)| rate).sum::<f64>();
     let mut owners: Vec<_> =
@@ -47,7 +48,7 @@ pub fn strips(samples: &[Sample], period: Period, weight: impl Fn(&Spot) -> u64)
     let count = (BANDS_MAX / owners.len().max(1)).min(BANDS_OF_OWNER_MAX);
     let mut strips = Vec::new();
     for (all, owner, keys) in owners {
-        // A scan from the very beginning says nothing of where keys are.
+        // A scan that starts at the table or index prefix does not indicate where the keys are.
         let mut real = keys.keys().filter(|key| !keys::split(key).1.is_empty()).map(Vec::as_slice);
         let bounds = (real.clone().next().unwrap_or_default(), real.next_back().unwrap_or_default());
         let mut strip =
@@ -64,7 +65,7 @@ pub fn strips(samples: &[Sample], period: Period, weight: impl Fn(&Spot) -> u64)
     strips
 }
 
-/// Between 0 at the least key and 1 at the greatest.
+/// Returns the key's relative position, from 0 at the smallest key to 1 at the largest.
 fn position(key: &[u8], (least, greatest): (&[u8], &[u8])) -> f64 {
     let common = least.iter().zip(greatest).take_while(|(a, b)| a == b).count();
     let number =

@@ -1,5 +1,6 @@
-//! What has happened, kept in the cluster. Each [`Period`] is a ring of slots, `mconsole/h` period slot, to which all servers add: nothing grows,
-//! nothing has to be removed, and a page reads one ring.
+//! Metrics history, stored in the cluster. Each [`Period`] is a ring buffer of slots under the key
+//! `mconsole/h<period>/<slot>`, to which all servers add their samples. Storage is therefore bounded and
+//! needs no cleanup, and a page reads a single ring.
 
 use std::collections::BTreeMap;
 
@@ -12,19 +13,19 @@ use serde::{Deserialize, Serialize};
 
 use crate::key_samples::{self, Spot};
 
-/// Of a ring.
+/// Number of slots in a ring.
 pub const SLOTS: u64 = 90;
-/// The most costly ones of a slot.
+/// Number of statements retained per slot. The most expensive ones are retained.
 const STATEMENTS_MAX: usize = 25;
 
-/// How far a page looks back.
+/// A time range that a page can show.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Period {
     pub name: &'static str,
     pub slot_s: u64,
 }
 
-/// The shortest one first.
+/// Available periods, shortest first.
 pub const PERIODS: [Period; 4] = [
     Period { name: "15m", slot_s: 10 },
     Period { name: "3h", slot_s: 120 },
@@ -32,7 +33,7 @@ pub const PERIODS: [Period; 4] = [
     Period { name: "7d", slot_s: 6720 },
 ];
 
-/// Executions of statements.
+/// Totals over a set of statement executions.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 pub struct Cost {
     pub count: u64,
@@ -50,19 +51,19 @@ impl std::ops::AddAssign for Cost {
     }
 }
 
-/// What happened within some seconds.
+/// Metrics for one time interval.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Sample {
-    /// Seconds since 1970.
+    /// Start of the interval, in seconds since the Unix epoch.
     pub from_s: u64,
     pub until_s: u64,
     pub all: Cost,
-    /// Executions by the bucket of their time.
+    /// Number of executions per latency bucket.
     pub times: BTreeMap<usize, u64>,
     pub statements: BTreeMap<u64, Cost>,
     pub spots: Vec<Spot>,
-    /// The most that was seen.
+    /// Maximum observed in the interval.
     pub used_bytes: Option<u64>,
     pub regions_lacking_replicas: Option<u64>,
 }
@@ -79,18 +80,19 @@ impl Sample {
         self.bound();
     }
 
-    /// Leaves out what matters least.
+    /// Bounds the sample's size by dropping the cheapest statements and merging heat map spots.
     pub fn bound(&mut self) {
         self.statements =
             costliest(std::mem::take(&mut self.statements), STATEMENTS_MAX).into_iter().collect();
         self.spots = key_samples::condense(std::mem::take(&mut self.spots));
     }
 
+    /// Converts a count to a rate over the sample's interval.
     pub fn per_second(&self, count: u64) -> f64 {
         count as f64 / self.until_s.saturating_sub(self.from_s).max(1) as f64
     }
 
-    /// Seconds that this part of the executions did not exceed.
+    /// Returns the latency in seconds at the given quantile.
     pub fn quantile(&self, part: f64) -> Option<f64> {
         let mut left = self.times.values().sum::<u64>() as f64 * part;
         let (bucket, _) = self.times.iter().find(|(_, count)| {
@@ -100,7 +102,11 @@ impl Sample {
         Some(*BUCKET_ENDS.get(*bucket)? as f64 / 1e12)
     }
 
-    /// Adds it to its slot of each ring.
+    /// Adds the sample to its slot in each ring.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a slot cannot be updated in the cluster.
     pub async fn record(&self, client: &Client) -> Result<()> {
         for period in PERIODS {
             let slot = period.slot_of(self);
@@ -121,7 +127,7 @@ impl Sample {
     }
 }
 
-/// So many, those that took the most time first.
+/// Returns the `count` statements with the highest total time, in descending order.
 pub fn costliest(statements: BTreeMap<u64, Cost>, count: usize) -> Vec<(u64, Cost)> {
     let mut statements: Vec<_> = statements.into_iter().collect();
     statements.sort_by_key(|(_, cost)| std::cmp::Reverse(cost.micros));
@@ -134,22 +140,26 @@ impl Period {
         format!("mconsole/h{}/", self.name)
     }
 
-    /// Counted from 1970.
+    /// Returns the sample's slot number, counted from the Unix epoch.
     pub fn slot_of(self, sample: &Sample) -> u64 {
         sample.until_s.saturating_sub(1) / self.slot_s
     }
 
-    /// The oldest one that is shown now.
+    /// Returns the oldest slot that is currently shown.
     pub fn first_slot(self) -> u64 {
         now_ms() / 1000 / self.slot_s + 1 - SLOTS
     }
 
-    /// When a slot begins.
+    /// Formats the start time of a slot.
     pub fn label(self, slot: u64) -> String {
         crate::units::time(slot * self.slot_s, if self == PERIODS[3] { "%a %H:%M" } else { "%H:%M" })
     }
 
-    /// The oldest first.
+    /// Reads the period's samples, oldest first.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the samples cannot be read from the cluster.
     pub async fn read(self, client: &Client) -> Result<Vec<Sample>> {
         let mut samples: Vec<Sample> = meta::all(client, self.prefix().as_bytes()).await?;
         let first = self.first_slot();

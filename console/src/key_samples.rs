@@ -4,11 +4,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::keys;
 
-/// Neighbours that together have less than such a part of a sample become one spot.
+/// Adjacent spots are merged if together they account for at most `1 / MERGE_DIVISOR` of a sample's accesses.
 const PARTS: u64 = 96;
 pub const SPOTS_MAX: usize = 256;
 
-/// A key in hexadecimal, and the reads and writes at it and near it.
+/// A hex-encoded key, with the number of reads and writes at or near it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Spot(pub String, pub u64, pub u64);
 
@@ -22,7 +22,7 @@ impl Spot {
     }
 }
 
-/// Few spots that say about the same; a hot key stays by itself.
+/// Merges spots into a smaller set with about the same distribution. A hot key remains a spot of its own.
 pub fn condense(mut spots: Vec<Spot>) -> Vec<Spot> {
     let part = spots.iter().map(Spot::uses).sum::<u64>() / PARTS;
     spots.sort_by(|a, b| a.0.cmp(&b.0));
@@ -32,7 +32,8 @@ pub fn condense(mut spots: Vec<Spot>) -> Vec<Spot> {
                 || next.uses() + spot.uses() <= limit
                     && keys::split(&next.key()).0 == keys::split(&spot.key()).0;
             if joins {
-                // By chance and weight: or spots would creep towards small keys.
+                // Pick the surviving key at random, weighted by accesses. Otherwise spots would drift towards
+                // smaller keys.
                 if rand::random_range(0..=next.uses() + spot.uses()) < next.uses() {
                     std::mem::swap(&mut next.0, &mut spot.0);
                 }

@@ -1,19 +1,19 @@
-//! What keys mean.
+//! Decodes KV keys into the table, index and row that they belong to.
 
 use rutile_catalog::model::{HandleKind, InfoSchema, TableId};
 use rutile_proto::codec;
 
-/// What a key belongs to, in about the order of keys.
+/// The object that a key belongs to. Variants are roughly in key order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Owner {
     Catalog,
-    /// Rows, or the entries of an index.
+    /// The rows of a table, or the entries of one of its indexes.
     Table(TableId, Option<i64>),
-    /// Clients of the key-value store.
+    /// Keys written by other clients of the KV store.
     Others,
 }
 
-/// A key's owner, and what follows the owner's part.
+/// Splits a key into its owner and the bytes after the owner's prefix.
 pub fn split(key: &[u8]) -> (Owner, &[u8]) {
     let of_table = || {
         let mut rest = key.strip_prefix(b"t")?;
@@ -37,7 +37,7 @@ pub fn split(key: &[u8]) -> (Owner, &[u8]) {
     })
 }
 
-/// `shop.item`, `shop.item, index price`.
+/// Returns the owner's display name, such as `shop.item` or `shop.item, index price`.
 pub fn name(owner: Owner, schema: &InfoSchema) -> String {
     let Owner::Table(id, index) = owner else {
         return if owner == Owner::Catalog { "the catalog" } else { "keys of other clients" }.to_owned();
@@ -61,7 +61,8 @@ pub fn name(owner: Owner, schema: &InfoSchema) -> String {
     format!("{}.{}{}{}", database.name, table.name, partition.unwrap_or_default(), index.unwrap_or_default())
 }
 
-/// `id 5`, of a row with a number for its key. Other values are the business of those who may read the table.
+/// Formats the integer handle of a row key, such as `id 5`. Other key values are not shown, because reading
+/// them requires table privileges.
 pub fn row_number(key: &[u8], schema: &InfoSchema) -> Option<String> {
     let (Owner::Table(id, None), mut rest) = split(key) else { return None };
     let table = schema.physical_table(id)?;

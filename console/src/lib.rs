@@ -1,7 +1,9 @@
-//! The console: pages on the status port of every SQL server, made there and without scripts.
+//! Web console: server-rendered pages without JavaScript, served on the status port of every SQL server.
 //!
-//! `recorder` adds what this server has done to the `history` in the cluster; [`survey`] asks all processes how they are, and [`findings`] says
-//! what is to be done about it; `login` lets accounts in; `pages` show it all.
+//! - `recorder` writes this server's activity to the `history` that is stored in the cluster.
+//! - [`survey`] collects the status of all processes, and [`findings`] derives problems and advice from it.
+//! - `login` authenticates accounts.
+//! - `pages` renders the results.
 
 mod charts;
 pub mod findings;
@@ -25,16 +27,16 @@ use rutile_sql::instance::Instance;
 use rutile_sql::server::status;
 use tokio::net::TcpListener;
 
-/// What pages and recorder share.
+/// State shared by the pages and the recorder.
 struct Console {
     instance: Arc<Instance>,
-    /// The last one: it is there when the cluster is not.
+    /// The latest survey, which remains available when the cluster is not.
     survey: Mutex<Option<Arc<survey::Survey>>>,
-    /// Signs sessions; the same on all servers.
+    /// Key that signs login sessions. All servers use the same key.
     secret: OnceLock<ring::hmac::Key>,
 }
 
-/// Serves a status port and records history, until the server stops.
+/// Serves the status port and records history until the server stops.
 pub async fn serve(instance: Arc<Instance>, listener: TcpListener, metrics_beside: fn() -> String) {
     let console = Arc::new(Console {
         instance: Arc::clone(&instance),

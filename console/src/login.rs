@@ -1,5 +1,7 @@
-//! Who may see the console: MySQL accounts with PROCESS. A session is a signed cookie, good at every server of the cluster; it ends with its time,
-//! and with a change of the password. The account is looked at again for every page.
+//! Console authentication. MySQL accounts with the PROCESS privilege may log in.
+//!
+//! A session is a signed cookie that is valid on every server of the cluster. It ends when it expires or the
+//! password changes. The account is rechecked on every request.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -18,10 +20,11 @@ use crate::Console;
 
 const SESSION_S: u64 = 12 * 3600;
 
-/// A password takes milliseconds to check: strangers get one processor at most.
+/// Limits password checks, which take milliseconds each, so that unauthenticated clients can use at most one
+/// CPU.
 static CHECKS: Semaphore = Semaphore::const_new(1);
 
-/// Somebody who has logged in.
+/// An authenticated console user.
 #[derive(Clone)]
 pub struct Visitor {
     pub user: String,
@@ -29,6 +32,11 @@ pub struct Visitor {
     pub access: Arc<Access>,
 }
 
+/// Returns the cluster-wide key that signs sessions, creating it on first use.
+///
+/// # Errors
+///
+/// Fails if the key cannot be read from or written to the cluster.
 pub async fn secret(console: &Console) -> Result<&hmac::Key> {
     if let Some(key) = console.secret.get() {
         return Ok(key);
@@ -42,7 +50,7 @@ pub async fn secret(console: &Console) -> Result<&hmac::Key> {
     Ok(console.secret.get_or_init(|| hmac::Key::new(hmac::HMAC_SHA256, &secret)))
 }
 
-/// As accounts name it.
+/// Returns the client host in the form used to match accounts.
 fn host_of(Caller(from): Caller) -> String {
     match from.ip().to_canonical() {
         ip if ip.is_loopback() => "localhost".to_owned(),
@@ -50,12 +58,13 @@ fn host_of(Caller(from): Caller) -> String {
     }
 }
 
-/// Browsers tell cookies apart by host, not by port.
+/// Returns the cookie name. It includes the cluster id, because browsers scope cookies by host and not by
+/// port.
 fn cookie_name(console: &Console) -> String {
     format!("rutile-{}=", console.instance.client.cluster_id())
 }
 
-/// What sets a session, or without one ends it.
+/// Returns the `Set-Cookie` value that stores `session`. An empty session logs out.
 pub fn cookie(console: &Console, session: &str) -> String {
     let (age, secure) =
         (if session.is_empty() { 0 } else { SESSION_S }, if tls::is_on() { "; Secure" } else { "" });
@@ -66,7 +75,7 @@ fn signed(claim: &str, account: &Account) -> Vec<u8> {
     [claim.as_bytes(), account.name.host.as_bytes(), &account.auth].join(&0)
 }
 
-/// The account of somebody who could log in with its password.
+/// Returns the account and its privileges if it is currently allowed to log in from `host`.
 fn account_of(console: &Console, user: &str, host: &str) -> Option<(Arc<Account>, Access)> {
     let (schema, globals) = (console.instance.catalog.snapshot(), console.instance.globals());
     let account = schema.accounts().find(user, host)?;
@@ -80,7 +89,7 @@ fn account_of(console: &Console, user: &str, host: &str) -> Option<(Arc<Account>
         .then(|| (Arc::clone(account), schema.accounts().access_of(&account.name)))
 }
 
-/// Whose request it is.
+/// Authenticates a request by its session cookie.
 pub async fn visitor(console: &Console, caller: Caller, headers: &HeaderMap) -> Option<Visitor> {
     let name = cookie_name(console);
     let session = headers
@@ -99,7 +108,12 @@ pub async fn visitor(console: &Console, caller: Caller, headers: &HeaderMap) -> 
     holds.then(|| Visitor { user, host, access: Arc::new(access) })
 }
 
-/// A new session. `site`: the host that the browser believes to talk to.
+/// Checks the credentials and returns a new session. `site` is the host name that the browser addressed.
+///
+/// # Errors
+///
+/// Fails if the credentials are wrong, the account is blocked or lacks PROCESS, or the signing key is
+/// unavailable.
 pub async fn log_in(
     console: &Console,
     caller: Caller,
@@ -114,7 +128,8 @@ pub async fn log_in(
             host: host.clone(),
             using_password: if given.is_empty() { "NO" } else { "YES" },
         };
-        // Any site can let its own name lead to this machine.
+        // Guard against DNS rebinding: an empty password is accepted only if the server was addressed by IP
+        // or as localhost.
         let is_direct = site == "localhost" || site.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
         let found = account_of(console, user, &host).filter(|_| is_direct || !given.is_empty());
         let is_proven = proves(found.as_ref().map(|(account, _)| Arc::clone(account)), given).await;
@@ -145,7 +160,7 @@ async fn proves(account: Option<Arc<Account>>, given: String) -> bool {
                 !given.is_empty() && account.proofs().any(|stored| password::verify(stored, given.as_bytes()))
             }
             None => {
-                // Takes as long as for a name that there is.
+                // Hash anyway, so that an unknown user takes as long as a known one.
                 std::hint::black_box(password::hash_password(
                     AuthPlugin::CachingSha2Password,
                     given.as_bytes(),

@@ -1,4 +1,5 @@
-//! Adds to the history what this server's statements have done; the one that leads, also which keys the stores have served.
+//! Periodically records this server's statement statistics in the history. The leader also records store
+//! metrics and key access samples.
 
 use std::collections::{BTreeSet, HashMap};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -20,21 +21,21 @@ use crate::survey::Survey;
 use crate::timeout::briefly;
 
 const TICK_S: u64 = PERIODS[0].slot_s;
-/// A description is written again after so long, or when its plan has changed.
+/// Interval after which a statement's description is rewritten. It is also rewritten when its plan changes.
 const DESCRIBE_S: u64 = 300;
 const SWEEP_S: u64 = 3600;
 const PLANS_MAX: usize = 3;
 const TEXT_BYTES_MAX: usize = 1000;
 const DESCRIPTIONS: &str = "mconsole/d";
 
-/// What the id of a statement in the history stands for.
+/// The text and plans of the statement with a given id in the history.
 #[derive(Serialize, Deserialize)]
 pub struct Description {
     pub id: u64,
     pub database: String,
-    /// Without values.
+    /// Normalized SQL text, without literals.
     pub text: String,
-    /// The one seen last comes first.
+    /// Plans, most recently seen first.
     pub plans: Vec<PlanSample>,
 }
 
@@ -44,7 +45,7 @@ impl Description {
     }
 }
 
-/// A statement as it was at the last tick.
+/// A statement's totals as of the last tick.
 struct Known {
     database: String,
     text: String,
@@ -59,7 +60,8 @@ struct Recorder {
     swept_s: u64,
 }
 
-/// Until the server stops. A transaction is never left half done for that: the next start would wait for its locks.
+/// Records history until the server stops. Shutdown never interrupts a transaction, because the next start
+/// would have to wait for its locks.
 pub async fn run(console: &Console) {
     let (mut recorder, instance) = (
         Recorder { until_s: now_ms() / 1000, swept_s: now_ms() / 1000, ..Recorder::default() },
@@ -69,7 +71,7 @@ pub async fn run(console: &Console) {
         let pause = tokio::time::sleep(Duration::from_millis(TICK_S * 1000 - now_ms() % (TICK_S * 1000) + 1));
         let stops = instance.shutdown.run_until_cancelled(pause).await.is_none();
         if let Err(error) = contained("history", recorder.turn(console, stops)).await {
-            tracing::debug!(%error, "the console's history has a gap");
+            tracing::debug!(%error, "failed to record console history");
         }
         if stops {
             return;
@@ -115,7 +117,7 @@ impl Recorder {
             let mut hasher = DefaultHasher::new();
             (&summary.database, summary.digest.as_ref().map(|(hash, _)| hash)).hash(&mut hasher);
             let id = hasher.finish();
-            // Unless the sums were cleared.
+            // Ignore the previous snapshot if the summary was reset in between.
             let known = before.remove(&id).filter(|known| known.totals.first_seen == totals.first_seen);
             let (was, described_s) = known.map(|known| (known.totals, known.described_s)).unwrap_or_default();
             if totals.count > was.count {
@@ -152,7 +154,7 @@ impl Recorder {
 }
 
 impl Known {
-    /// With the plans that other servers have seen.
+    /// Builds the description, merging in the plans that other servers have recorded.
     fn description(&self, id: u64, before: Option<Description>) -> Description {
         let mut plans = self.totals.plans.clone();
         let others = before.into_iter().flat_map(|before| before.plans);
@@ -178,7 +180,7 @@ async fn add_stores(sample: &mut Sample, survey: &Survey, client: &Client) {
     sample.spots = keys.map(|key| Spot(hex::encode(key.key), key.reads, key.writes)).collect();
 }
 
-/// Removes the descriptions that no slot names any more.
+/// Deletes the descriptions that no slot references any more.
 async fn sweep(client: &Client) -> Result<()> {
     let described: Vec<Description> = meta::all(client, DESCRIPTIONS.as_bytes()).await?;
     let mut named = BTreeSet::new();

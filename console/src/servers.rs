@@ -1,4 +1,5 @@
-//! What SQL servers tell one another, `mconsole/s` id: how they are and what takes long there; and what they are asked to end.
+//! Registry of SQL servers under the key `mconsole/s<id>`. Each server publishes its status and long-running
+//! sessions there, and picks up kill requests from other servers.
 
 use std::time::Duration;
 
@@ -13,14 +14,14 @@ use crate::Console;
 
 const PREFIX: &str = "mconsole/s";
 const TICK: Duration = Duration::from_secs(1);
-/// Between two entries while nothing takes long.
+/// Ticks between updates of the entry while there are no long-running sessions.
 const QUIET_TICKS: u64 = 10;
-/// A server that has been silent for so long is gone.
+/// A server whose entry is older than this is considered dead.
 const SILENCE_MS: u64 = 30_000;
 const SESSIONS_MAX: usize = 100;
 const TEXT_BYTES_MAX: usize = 500;
 
-/// A connection that runs a statement, or is within a transaction.
+/// A connection that is running a statement or has an open transaction.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Session {
     pub id: u64,
@@ -31,27 +32,28 @@ pub struct Session {
     pub transaction: Option<u64>,
 }
 
-/// One SQL server.
+/// The registry entry of one SQL server.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Entry {
     pub id: u64,
     pub address: String,
     pub vitals: Vitals,
-    /// Its clock, against that of the placement driver's leader.
+    /// Clock offset relative to the PD leader.
     pub ahead_ms: i64,
     pub connections: usize,
-    /// The oldest first.
+    /// Active sessions, longest-running first.
     pub sessions: Vec<Session>,
-    /// By the cluster's clock.
+    /// Time of the last update, by the cluster's clock.
     noted_ms: u64,
     ends: Vec<End>,
 }
 
-/// Ends a connection, or only its statement.
+/// A request to kill a connection, or only its statement.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub struct End {
     pub server: u64,
     pub connection: u64,
+    /// Kills the connection if true, and only its running statement otherwise.
     pub whole: bool,
 }
 
@@ -60,7 +62,12 @@ fn key(id: u64) -> Vec<u8> {
 }
 
 impl End {
-    /// At once on this server, within a second on another.
+    /// Kills the target immediately if it is on this server. Otherwise queues the request, which the other
+    /// server handles within a second.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the request cannot be written to the cluster.
     pub async fn ask(self, instance: &Instance) -> Result<()> {
         if self.server != instance.catalog.server_id() {
             let asked = |entry: Entry| Entry { ends: [&entry.ends[..], &[self]].concat(), ..entry };
@@ -75,7 +82,7 @@ impl End {
     }
 }
 
-/// Those of this server that have taken so long.
+/// Returns this server's sessions that have been active for at least `seconds_min`.
 fn sessions(instance: &Instance, seconds_min: u64) -> Vec<Session> {
     let busy = instance
         .processes()
@@ -120,7 +127,11 @@ impl Entry {
         }
     }
 
-    /// Of the servers that live; the others' are removed.
+    /// Lists the entries of live servers and deletes those of dead ones.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the entries cannot be read or deleted.
     pub async fn list(client: &Client) -> Result<Vec<Entry>> {
         let (entries, now_ms) =
             (meta::all::<Entry>(client, PREFIX.as_bytes()).await?, client.timestamp().await?.physical_ms());
@@ -132,7 +143,7 @@ impl Entry {
         Ok(live)
     }
 
-    /// This server as it is now, then the others if the cluster answers.
+    /// Returns this server's current entry, followed by the other servers' entries if the cluster responds.
     pub(crate) async fn all(console: &Console) -> Vec<Entry> {
         let others = crate::timeout::briefly(Entry::list(&console.instance.client)).await.unwrap_or_default();
         let own = Entry::own(console, sessions(&console.instance, 0));
@@ -141,7 +152,7 @@ impl Entry {
     }
 }
 
-/// Until the server stops.
+/// Keeps this server's entry up to date until the server stops.
 pub(crate) async fn keep_entry(console: &Console) {
     let (instance, mut was_quiet) = (&console.instance, true);
     for tick in 0.. {
@@ -150,7 +161,7 @@ pub(crate) async fn keep_entry(console: &Console) {
         if (!is_quiet || !was_quiet || tick % QUIET_TICKS == 0)
             && let Err(error) = tell(instance, Entry::own(console, sessions)).await
         {
-            tracing::debug!(%error, "other consoles do not hear of this server");
+            tracing::debug!(%error, "failed to publish this server's console entry");
         }
         was_quiet = is_quiet;
         if instance.shutdown.run_until_cancelled(tokio::time::sleep(TICK)).await.is_none() {

@@ -1,4 +1,4 @@
-//! How the processes of a cluster are, as far as they answer.
+//! Collects the status of all processes in a cluster, tolerating those that do not respond.
 
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ async fn get<T: DeserializeOwned>(address: &str, path: &str) -> Result<T, String
         .map_err(|error| error.to_string())
 }
 
-/// As the placement driver's HTTP interface tells of it.
+/// A store as reported by PD's HTTP API.
 #[derive(Default, Deserialize)]
 pub struct Store {
     pub store: StoreMeta,
@@ -46,23 +46,24 @@ pub struct StoreStatus {
     pub region_count: u64,
 }
 
+/// Cluster-wide information from PD's HTTP API.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub struct Cluster {
-    /// PD tells none, nor the numbers below.
+    /// Release of the cluster. TiKV's PD reports neither this nor the counts below.
     pub release: Option<String>,
     pub regions: Option<u64>,
     pub regions_lacking_replicas: Option<u64>,
 }
 
-/// What the placement driver knows.
+/// The cluster topology known to PD.
 #[derive(Default)]
 pub struct Map {
-    /// Names and addresses, the leader's first.
+    /// Names and addresses of the PD members, leader first.
     pub members: Vec<(String, String)>,
     pub stores: Vec<Store>,
     pub cluster: Cluster,
-    /// Operators under way.
+    /// Running operators.
     pub moves: Vec<String>,
 }
 
@@ -80,7 +81,7 @@ impl Map {
             .into_iter()
             .map(|member| (member.name, member.client_urls.first().map_or("", |url| bare(url)).to_owned()))
             .collect();
-        let (_, leader) = members.first().ok_or("it has no members")?;
+        let (_, leader) = members.first().ok_or("PD has no members")?;
         let (stores, cluster, moves) = tokio::join!(
             get::<Stores>(leader, "/pd/api/v1/stores"),
             get(leader, "/pd/api/v1/cluster"),
@@ -90,13 +91,13 @@ impl Map {
     }
 }
 
-/// A process that was asked.
+/// The status of one process.
 pub struct Process {
-    /// With its address.
+    /// Display name, including the address.
     pub name: String,
-    /// Or why it did not answer.
+    /// The process's vitals, or the reason why it did not respond.
     pub vitals: Result<Vitals, String>,
-    /// Its clock against that of the placement driver's leader, at least.
+    /// Lower bound of the clock offset relative to the PD leader.
     pub ahead_ms: i64,
 }
 
@@ -106,7 +107,7 @@ impl Process {
         let asked = async {
             match http::call(address, "GET", Vitals::PATH, None).await {
                 Ok(answer) => Ok(serde_json::from_value(answer).unwrap_or_default()),
-                // It is there, but older or of another make.
+                // The process is up, but is an older release or another implementation.
                 Err(http::Error::Refused(_)) => Ok(Vitals::default()),
                 Err(http::Error::Unreachable { reason, .. }) => Err(reason),
             }
@@ -123,23 +124,23 @@ impl Process {
     }
 }
 
-/// All of it, at one time.
+/// A snapshot of the status of the whole cluster.
 #[derive(Default)]
 pub struct Survey {
     pub now_ms: u64,
     pub map: Map,
     pub processes: Vec<Process>,
     pub logs: Vec<Log>,
-    /// Why there is no map.
+    /// The error if the topology could not be read from PD.
     pub no_driver: Option<String>,
-    /// Why nothing could be read from the stores.
+    /// The error if the catalog could not be read from the stores.
     pub no_catalog: Option<String>,
-    /// The clock of whoever has asked.
+    /// Clock offset of the surveying process relative to the PD leader.
     pub(crate) own_ahead_ms: i64,
 }
 
 impl Survey {
-    /// Takes a few seconds at most.
+    /// Surveys the cluster. Takes at most a few seconds.
     pub async fn take(client: &Client) -> Survey {
         let map = match Map::read(client).await {
             Ok(map) => map,
@@ -185,7 +186,7 @@ impl Console {
         self.survey.lock().insert(survey).clone()
     }
 
-    /// The last one, unless the recorder is stuck.
+    /// Returns the latest survey, or takes a new one if the recorder has fallen behind.
     pub(crate) async fn recent_survey(&self) -> Arc<Survey> {
         const AGE_MS_MAX: u64 = 12_000;
         let known = self.survey.lock().clone().filter(|survey| survey.now_ms + AGE_MS_MAX > now_ms());

@@ -1,6 +1,7 @@
-//! Numbers as people read them.
+//! Human-readable formatting of counts, sizes, durations and times.
 
-/// Three digits, and the unit that fits; each is `step` times the one before.
+/// Formats a value with three significant digits and a suitable unit. Each unit is `step` times the previous
+/// one.
 fn scaled(mut value: f64, step: f64, units: &[&str]) -> String {
     let mut at = 0;
     while value >= step && at + 1 < units.len() {
@@ -32,7 +33,7 @@ pub fn seconds(value: f64) -> String {
     }
 }
 
-/// Seconds since 1970, in UTC.
+/// Formats a Unix time in UTC.
 pub fn time(unix_s: u64, format: &str) -> String {
     chrono::DateTime::from_timestamp(unix_s as i64, 0).unwrap_or_default().format(format).to_string()
 }

@@ -1,4 +1,4 @@
-//! Configuration of a store. Strict: unknown keys are errors.
+//! Store configuration. Unknown keys are rejected.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -11,11 +11,11 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ByteSize(pub u64);
 
-/// A span of time, written like `10s` or `500ms`.
+/// A duration, written like `10s` or `500ms`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Span(pub Duration);
 
-/// What a configuration file or flag said wrong.
+/// An invalid value in a configuration file or flag.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct ConfigError(pub String);
@@ -25,13 +25,13 @@ const SIZE_UNITS: [(&str, u64); 5] =
 const SPAN_UNITS: [(&str, u64); 4] = [("ms", 1), ("h", 3_600_000), ("m", 60_000), ("s", 1000)];
 
 impl ByteSize {
-    /// So many mebibytes.
+    /// Creates a size of `n` mebibytes.
     #[must_use]
     pub const fn mib(n: u64) -> Self {
         ByteSize(n << 20)
     }
 
-    /// The number of bytes.
+    /// Returns the number of bytes.
     #[must_use]
     pub const fn bytes(self) -> u64 {
         self.0
@@ -39,7 +39,7 @@ impl ByteSize {
 }
 
 impl Span {
-    /// So many milliseconds.
+    /// Creates a duration of `n` milliseconds.
     #[must_use]
     pub const fn ms(n: u64) -> Self {
         Span(Duration::from_millis(n))
@@ -67,7 +67,7 @@ impl FromStr for Span {
 
     fn from_str(text: &str) -> Result<Self, ConfigError> {
         let ms = with_unit(text, &SPAN_UNITS);
-        ms.map(Span::ms).ok_or_else(|| ConfigError(format!("`{text}` is not a span such as 500ms or 10s")))
+        ms.map(Span::ms).ok_or_else(|| ConfigError(format!("`{text}` is not a duration such as 500ms or 10s")))
     }
 }
 
@@ -112,41 +112,42 @@ as_text!(Span);
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub struct Config {
-    /// Where everything is kept.
+    /// Directory for all of the store's data.
     pub data_dir: PathBuf,
     /// Listening address of the service.
     pub addr: String,
-    /// What others are told to connect to; `addr` when empty.
+    /// Address advertised to other processes. Defaults to `addr` if empty.
     pub advertise_addr: String,
-    /// Listening address of the HTTP status port; none when empty.
+    /// Listening address of the HTTP status port. Disabled if empty.
     pub status_addr: String,
-    /// Where the store is (zone, rack, host).
+    /// Location labels, such as zone, rack and host.
     pub labels: std::collections::BTreeMap<String, String>,
-    /// RocksDB.
+    /// RocksDB settings.
     pub engine: EngineConfig,
-    /// Raft logs.
+    /// Raft log storage settings.
     pub raft_log: RaftLogConfig,
-    /// Regions and their replication.
+    /// Raft and region settings.
     pub raft: RaftConfig,
-    /// Removal of old versions.
+    /// MVCC garbage collection settings.
     pub gc: GcConfig,
-    /// Stale reads.
+    /// Resolved timestamp settings, for stale reads.
     pub resolved_ts: ResolvedTsConfig,
-    /// Plans that run here.
+    /// Coprocessor settings.
     pub copr: CoprConfig,
-    /// Newest versions of what is read again and again in small pieces, at most.
+    /// Capacity of the version cache, which holds the latest versions of keys in frequent point gets and
+    /// short scans.
     pub version_cache_size: ByteSize,
 }
 
-/// Of the coprocessor.
+/// Coprocessor settings.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub struct CoprConfig {
-    /// Plans that run at once; 0 stands for the number of processors.
+    /// Number of plans that run concurrently. 0 means the number of CPUs.
     pub threads: usize,
-    /// Decoded columns of what is scanned again and again, at most.
+    /// Memory capacity of the column cache, which holds decoded columns of repeatedly scanned data.
     pub column_cache_size: ByteSize,
-    /// More of them in files of the data directory, at most.
+    /// Capacity of the column cache's spill files in the data directory.
     pub column_files_size: ByteSize,
 }
 
@@ -160,13 +161,13 @@ impl Default for CoprConfig {
     }
 }
 
-/// So great a part of the machine's memory.
+/// Returns the machine's memory size divided by `divisor`.
 fn share_of_memory(divisor: usize) -> ByteSize {
     ByteSize::mib((rutile_expr::machine::memory_bytes() / divisor) as u64 >> 20)
 }
 
 impl CoprConfig {
-    /// Threads to start.
+    /// Returns the number of threads to start.
     #[must_use]
     pub fn threads(&self) -> usize {
         match self.threads {
@@ -176,96 +177,96 @@ impl CoprConfig {
     }
 }
 
-/// Of what stale reads rest on.
+/// Settings of the resolved timestamp, on which stale reads rely.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub struct ResolvedTsConfig {
-    /// Between two rounds that find out up to where stale reads can be served; 0s: never.
+    /// Interval at which the resolved timestamp is advanced. `0s` disables it.
     pub advance_interval: Span,
 }
 
-/// Of garbage collection.
+/// MVCC garbage collection settings.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub struct GcConfig {
-    /// Between two looks at the safe point.
+    /// Interval at which the GC safe point is polled.
     pub poll_interval: Span,
 }
 
-/// Of RocksDB.
+/// RocksDB settings.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub struct EngineConfig {
-    /// Uncompressed blocks kept in memory, at most.
+    /// Capacity of the cache of uncompressed blocks.
     pub block_cache_size: ByteSize,
-    /// One memtable, at most.
+    /// Maximum size of one memtable.
     pub write_buffer_size: ByteSize,
-    /// All memtables together, at most.
+    /// Maximum total size of all memtables.
     pub write_buffer_total: ByteSize,
-    /// Flush and compaction threads.
+    /// Number of flush and compaction threads.
     pub background_jobs: u32,
-    /// Table files held open.
+    /// Maximum number of open SST files.
     pub open_files_max: u32,
-    /// Table files are verified completely at start when they are smaller than this together; all others are verified
-    /// block by block when they are read.
+    /// SST files are fully verified at startup if their total size is below this limit. Otherwise blocks are
+    /// verified as they are read.
     pub verify_at_start_max: ByteSize,
 }
 
-/// Of raft-engine.
+/// Settings of raft-engine, which stores the Raft logs.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub struct RaftLogConfig {
-    /// A log file is full at this size.
+    /// Size at which a log file is rotated.
     pub file_size: ByteSize,
-    /// Old logs are removed, after a flush if need be, when all files exceed this size.
+    /// Total log size above which old logs are purged, after a memtable flush if necessary.
     pub purge_threshold: ByteSize,
 }
 
-/// Of raft and regions.
+/// Raft and region settings.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub struct RaftConfig {
-    /// Threads that drive raft groups.
+    /// Number of threads that drive Raft groups.
     pub store_threads: usize,
-    /// Threads that apply committed entries.
+    /// Number of threads that apply committed entries.
     pub apply_threads: usize,
-    /// Leaders go on while another thread waits for their log to be synced.
+    /// Whether a separate thread syncs the log, so that leaders keep working meanwhile.
     pub log_writer: bool,
-    /// Raft's clock.
+    /// Duration of one Raft tick.
     pub tick: Span,
-    /// Ticks between heartbeats of a leader.
+    /// Leader heartbeat interval, in ticks.
     pub heartbeat_ticks: usize,
-    /// Ticks without a leader before an election.
+    /// Election timeout, in ticks.
     pub election_ticks: usize,
-    /// Idle ticks after which a region's peers stop their clocks; 0: never.
+    /// Number of idle ticks after which a region hibernates. 0 disables hibernation.
     pub hibernate_ticks: usize,
-    /// One log entry, at most.
+    /// Maximum size of a log entry.
     pub entry_size_max: ByteSize,
-    /// Proposals waiting for one store thread, at most.
+    /// Maximum number of proposals queued for one store thread.
     pub proposals_max: usize,
-    /// A region larger than this is split.
+    /// Size above which a region is split.
     pub region_size_max: ByteSize,
-    /// Into pieces of this size.
+    /// Target size of the regions that a split produces.
     pub region_split_size: ByteSize,
-    /// Written bytes after which a region's size is looked at again.
+    /// Number of written bytes after which a region's size is checked again.
     pub split_check_diff: ByteSize,
-    /// Between two looks at what can be cut off the logs.
+    /// Interval between Raft log compaction checks.
     pub log_gc_interval: Span,
-    /// Applied entries kept in a log for followers that lag.
+    /// Number of applied entries retained for lagging followers.
     pub log_gc_keep: u64,
-    /// Entries kept for a follower that is even further behind; it needs a snapshot then.
+    /// Maximum number of entries retained for a lagging follower. A follower further behind needs a snapshot.
     pub log_gc_lag_max: u64,
-    /// Without a leader for so long, a peer asks the placement driver whether it is still a member.
+    /// Time without a leader after which a peer asks PD whether it is still a member.
     pub leaderless_max: Span,
-    /// Between two comparisons of the replicas of the regions led here; 0s: never.
+    /// Interval between replica consistency checks of the regions led by this store. `0s` disables them.
     pub consistency_check_interval: Span,
-    /// Between two store heartbeats.
+    /// Interval between store heartbeats.
     pub store_heartbeat_interval: Span,
-    /// Between two heartbeats of an unchanged region.
+    /// Interval between heartbeats of an unchanged region.
     pub region_heartbeat_interval: Span,
-    /// Writes are refused when less than this is free on the disk.
+    /// Free disk space below which writes are rejected.
     pub disk_reserve: ByteSize,
-    /// Split a fresh cluster at the bounds of the keyspace DEFAULT.
+    /// Whether to split a new cluster at the boundaries of the `DEFAULT` keyspace.
     pub split_at_bootstrap: bool,
 }
 
@@ -304,7 +305,7 @@ impl Default for EngineConfig {
     fn default() -> Self {
         EngineConfig {
             block_cache_size: share_of_memory(8).max(ByteSize::mib(256)),
-            // What they hold is applied again after a crash: that bounds them on large machines.
+            // Memtable contents are replayed after a crash, so their size is capped on large machines.
             write_buffer_size: share_of_memory(512).clamp(ByteSize::mib(16), ByteSize::mib(128)),
             write_buffer_total: share_of_memory(128).clamp(ByteSize::mib(64), ByteSize::mib(512)),
             background_jobs: 3,
@@ -351,20 +352,28 @@ impl Default for RaftConfig {
 }
 
 impl Config {
-    /// From TOML.
+    /// Parses and validates a TOML configuration.
+    ///
+    /// # Errors
+    ///
+    /// Fails on a syntax error, an unknown key or an invalid value.
     pub fn from_toml(text: &str) -> Result<Self, ConfigError> {
         let config: Config = toml::from_str(text).map_err(|e| ConfigError(e.to_string()))?;
         config.validate()?;
         Ok(config)
     }
 
-    /// The address others connect to.
+    /// Returns the address that other processes connect to.
     #[must_use]
     pub fn advertised(&self) -> &str {
         if self.advertise_addr.is_empty() { &self.addr } else { &self.advertise_addr }
     }
 
-    /// Checks that hold between fields.
+    /// Validates value ranges and the constraints between fields.
+    ///
+    /// # Errors
+    ///
+    /// Returns the first violated constraint.
     pub fn validate(&self) -> Result<(), ConfigError> {
         let raft = &self.raft;
         let must = |ok: bool, what: &str| if ok { Ok(()) } else { Err(ConfigError(what.to_owned())) };

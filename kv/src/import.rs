@@ -1,7 +1,8 @@
-//! Table files that clients fill regions with: sorted pairs in, files beside the engine out, which the region's leader then has taken in.
+//! The SST importer for bulk loads: writes sorted pairs from clients into SST files, which the region's
+//! leader then ingests through Raft.
 //!
-//! What a file holds is committed data of one timestamp, so that it takes its place among versions written before and after by itself.
-//! Keys and values are those that a transaction would have left: see [`crate::mvcc::write`].
+//! A file holds data committed at one timestamp, so MVCC orders it among earlier and later versions. Its keys
+//! and values have the same format as those that a transaction writes; see `mvcc::write`.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -19,16 +20,16 @@ use crate::mvcc::write::encode_put;
 use crate::raftstore::storage::ingest;
 use crate::raftstore::{RaftStore, RegionResult};
 
-/// Makes names of unfinished files unique.
+/// Counter that makes temporary file names unique.
 static NEXT: AtomicU64 = AtomicU64::new(0);
 
-/// Writes table files on this store, and takes them in.
+/// Writes SST files on this store and ingests them.
 #[derive(Clone)]
 pub struct Importer {
     raft: Arc<RaftStore>,
 }
 
-/// A file that is being written.
+/// An SST file being written.
 struct File<'a> {
     writer: SstWriter<'a>,
     temporary: PathBuf,
@@ -36,14 +37,18 @@ struct File<'a> {
 }
 
 impl Importer {
-    /// For the files of a store.
+    /// Creates the importer of a store.
     #[must_use]
     pub fn new(raft: Arc<RaftStore>) -> Self {
         Importer { raft }
     }
 
-    /// Writes committed pairs, whose keys ascend, into one file for each column family that gets something; `meta` says of which region
-    /// they are, and their id. The files are on disk when this returns. Blocks. An error leaves no files behind.
+    /// Writes committed pairs, sorted by key, into one SST file per affected column family. `meta` identifies
+    /// the region and the upload. This call blocks, and the files are durable when it returns.
+    ///
+    /// # Errors
+    ///
+    /// Fails on I/O errors, unsorted keys, a missing commit timestamp or an invalid id.
     pub fn write(
         &self,
         meta: &SstMeta,
@@ -59,7 +64,8 @@ impl Importer {
             files.open.iter().flatten().for_each(|file| drop(std::fs::remove_file(&file.temporary)));
         }
         let metas = written?;
-        // Taking files in has to wait until what is in memory of their ranges is on disk: better now than then.
+        // Ingestion must wait for overlapping memtables to be flushed, so flush them now, outside the apply
+        // path.
         let overlaps = |meta| ingest::holds_keys(engine, meta);
         if metas.iter().map(overlaps).any(|overlaps| overlaps.unwrap_or(false)) {
             engine.flush_shared().map_err(|e| e.to_string())?;
@@ -67,7 +73,11 @@ impl Importer {
         Ok(metas)
     }
 
-    /// Has written files taken in by all peers of their region.
+    /// Ingests previously written files on all peers of their region.
+    ///
+    /// # Errors
+    ///
+    /// Returns a region error, for example if this peer is not the leader or the epoch has changed.
     pub async fn ingest(&self, ctx: &kvrpcpb::Context, files: Vec<SstMeta>) -> RegionResult<()> {
         self.raft.ingest(ctx, files).await
     }
@@ -78,7 +88,7 @@ struct Files<'a> {
     dir: &'a Path,
     options: &'a [(Cf, SstOptions); 2],
     meta: &'a SstMeta,
-    /// Of the families default and write.
+    /// The open files of the default and write column families.
     open: [Option<File<'a>>; 2],
 }
 
@@ -88,7 +98,7 @@ impl Files<'_> {
         for batch in batches {
             let ts = Timestamp(batch.commit_ts);
             if ts == Timestamp::ZERO {
-                return Err("pairs without their timestamp".to_owned());
+                return Err("batch has no commit timestamp".to_owned());
             }
             for Pair { key, value } in batch.pairs {
                 data_key.clear();
@@ -143,7 +153,7 @@ impl Files<'_> {
             let text = |e: std::io::Error| e.to_string();
             writer.finish().map_err(|e| e.to_string())?;
             meta.length = std::fs::metadata(&temporary).map_err(text)?.len();
-            let (_, path) = ingest::file_of(self.engine, &meta).ok_or("a file without a proper id")?;
+            let (_, path) = ingest::file_of(self.engine, &meta).ok_or("SST file has an invalid id")?;
             std::fs::rename(&temporary, path).map_err(text)?;
             metas.push(meta);
         }

@@ -1,7 +1,8 @@
-//! A store: storage engine, multi-raft, MVCC, transactions, raw access, and their gRPC service.
+//! The key-value store, Rutile's counterpart of TiKV: storage engine, multi-Raft, MVCC, transactions, the raw
+//! API and their gRPC service.
 //!
-//! Rooms, lowest floor first: [`engine`], [`pd_client`], [`raftstore`], [`mvcc`], [`txn`] and [`raw`], [`copr`] and [`import`], [`server`].
-//! [`config`] and [`metrics`] are used on every floor.
+//! The layers, lowest first, are `engine`, `pd_client`, `raftstore`, `mvcc`, `txn` and `raw`, `copr` and
+//! `import`, and `server`. All of them use `config` and `metrics`.
 
 pub mod config;
 pub mod copr;

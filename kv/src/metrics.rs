@@ -19,7 +19,7 @@ fn counter(name: &str, help: &str) -> IntCounter {
     counter
 }
 
-/// One value for each store of the process.
+/// Registers a gauge with one value for each store in the process.
 fn by_store(name: &str, help: &str) -> IntGaugeVec {
     let gauge = IntGaugeVec::new(Opts::new(name, help), &["store"]).expect("metric names are constants");
     let _ = REGISTRY.register(Box::new(gauge.clone()));
@@ -30,24 +30,24 @@ fn buckets(start: f64, factor: f64, count: usize) -> Vec<f64> {
     prometheus::exponential_buckets(start, factor, count).expect("bucket bounds are constants")
 }
 
-/// Time to append one round's entries of all regions, with its sync.
+/// Time to append and sync one round of entries for all regions.
 pub static RAFT_LOG_WRITE_SECONDS: LazyLock<Histogram> = LazyLock::new(|| {
     let help = "Time to append the entries of one round, with its sync";
     histogram("rutile_kv_raft_log_write_seconds", help, buckets(0.000_05, 2.0, 16))
 });
-/// Bytes per RocksDB batch of applied entries.
+/// Size of each RocksDB write batch of applied entries.
 pub static APPLY_BATCH_BYTES: LazyLock<Histogram> = LazyLock::new(|| {
     histogram("rutile_kv_apply_batch_bytes", "Size of one batch of applied entries", buckets(256.0, 4.0, 10))
 });
-/// Short reads that found all they needed in memory.
+/// Short reads served from the version cache.
 pub static KNOWN_READS: LazyLock<IntCounter> = LazyLock::new(|| {
-    counter("rutile_kv_version_cache_hits_total", "Short reads answered by versions kept in memory")
+    counter("rutile_kv_version_cache_hits_total", "Short reads served from the version cache")
 });
-/// Short reads that had to go to the engine though something was known of their region.
+/// Short reads that went to the engine although their region had cached versions.
 pub static UNKNOWN_READS: LazyLock<IntCounter> = LazyLock::new(|| {
     counter(
         "rutile_kv_version_cache_misses_total",
-        "Short reads that versions kept in memory could not answer",
+        "Short reads that missed the version cache",
     )
 });
 /// Splits applied.
@@ -61,33 +61,33 @@ pub static CONSISTENCY_CHECKS: LazyLock<IntCounter> = LazyLock::new(|| {
 pub static CONSISTENCY_ERRORS: LazyLock<IntCounter> = LazyLock::new(|| {
     counter("rutile_kv_consistency_errors_total", "Replicas whose checksum differs from their leader's")
 });
-/// Merges called off because their target changed.
+/// Merges rolled back because their target changed.
 pub static MERGE_ROLLBACKS: LazyLock<IntCounter> = LazyLock::new(|| {
-    counter("rutile_kv_merge_rollbacks_total", "Region merges called off because their target changed")
+    counter("rutile_kv_merge_rollbacks_total", "Region merges rolled back because their target changed")
 });
-/// Peers that came to lead.
+/// Number of times a peer became the leader.
 pub static LEADERSHIPS: LazyLock<IntCounter> =
-    LazyLock::new(|| counter("rutile_kv_leaderships_total", "Times that a peer of a region came to lead it"));
-/// Regions with a peer on a store; as of its last heartbeat.
+    LazyLock::new(|| counter("rutile_kv_leaderships_total", "Times that a peer became the leader of its region"));
+/// Number of regions with a peer on a store, as of its last heartbeat.
 pub static REGIONS: LazyLock<IntGaugeVec> =
     LazyLock::new(|| by_store("rutile_kv_regions", "Regions with a peer on the store"));
-/// Regions led by a store; as of its last heartbeat.
+/// Number of regions led by a store, as of its last heartbeat.
 pub static LEADERS: LazyLock<IntGaugeVec> =
     LazyLock::new(|| by_store("rutile_kv_leaders", "Regions that the store leads"));
 /// Merges applied.
 pub static MERGES: LazyLock<IntCounter> =
     LazyLock::new(|| counter("rutile_kv_merges_total", "Region merges applied"));
-/// Regions read to find split keys.
+/// Regions scanned to find split keys.
 pub static SPLIT_SCANS: LazyLock<IntCounter> =
-    LazyLock::new(|| counter("rutile_kv_split_scans_total", "Regions read to find split keys"));
+    LazyLock::new(|| counter("rutile_kv_split_scans_total", "Regions scanned to find split keys"));
 
-/// Waits that were ended because they closed a circle over several stores.
+/// Lock waits aborted because of a deadlock across several stores.
 pub static DEADLOCKS_OVER_STORES: LazyLock<IntCounter> = LazyLock::new(|| {
-    counter("rutile_kv_deadlocks_over_stores_total", "Waits that closed a circle over several stores")
+    counter("rutile_kv_deadlocks_over_stores_total", "Deadlocks detected across several stores")
 });
-/// Circles that the detector saw and that were not there.
+/// Wait-for cycles that the deadlock detector found but could not confirm.
 pub static DEADLOCKS_REFUTED: LazyLock<IntCounter> = LazyLock::new(|| {
-    counter("rutile_kv_deadlocks_refuted_total", "Circles that the detector saw and that were not confirmed")
+    counter("rutile_kv_deadlocks_refuted_total", "Suspected deadlocks that were not confirmed")
 });
 /// Time to write one batch of applied entries.
 pub static APPLY_WRITE_SECONDS: LazyLock<Histogram> = LazyLock::new(|| {
@@ -107,10 +107,10 @@ pub static APPLY_SECONDS: LazyLock<Histogram> = LazyLock::new(|| {
 /// Entries proposed.
 pub static PROPOSALS: LazyLock<IntCounter> =
     LazyLock::new(|| counter("rutile_kv_proposals_total", "Entries proposed to raft groups"));
-/// Raft messages given to the transport.
+/// Raft messages passed to the transport.
 pub static RAFT_MESSAGES_SENT: LazyLock<IntCounter> =
     LazyLock::new(|| counter("rutile_kv_raft_messages_sent_total", "Raft messages sent to other stores"));
-/// Raft messages that came from other stores.
+/// Raft messages received from other stores.
 pub static RAFT_MESSAGES_RECEIVED: LazyLock<IntCounter> = LazyLock::new(|| {
     counter("rutile_kv_raft_messages_received_total", "Raft messages received from other stores")
 });
@@ -118,27 +118,27 @@ pub static RAFT_MESSAGES_RECEIVED: LazyLock<IntCounter> = LazyLock::new(|| {
 pub static RAFT_MESSAGES_DROPPED: LazyLock<IntCounter> = LazyLock::new(|| {
     counter(
         "rutile_kv_raft_messages_dropped_total",
-        "Raft messages dropped: a queue was full or a store away",
+        "Raft messages dropped: a queue was full or a store was unreachable",
     )
 });
 /// Snapshots sent completely.
 pub static SNAPSHOTS_SENT: LazyLock<IntCounter> =
     LazyLock::new(|| counter("rutile_kv_snapshots_sent_total", "Region snapshots sent completely"));
-/// Snapshots put into the engine.
+/// Snapshots applied to the engine.
 pub static SNAPSHOTS_APPLIED: LazyLock<IntCounter> =
-    LazyLock::new(|| counter("rutile_kv_snapshots_applied_total", "Region snapshots put into the engine"));
+    LazyLock::new(|| counter("rutile_kv_snapshots_applied_total", "Region snapshots applied"));
 
-/// Table files that clients wrote, taken into regions.
+/// SST files uploaded by clients and ingested into regions.
 pub static FILES_INGESTED: LazyLock<IntCounter> = LazyLock::new(|| {
-    counter("rutile_kv_files_ingested_total", "Table files written by clients and taken into regions")
+    counter("rutile_kv_files_ingested_total", "SST files uploaded by clients and ingested")
 });
 
-/// Adds a metric of another room to what `/metrics` shows.
+/// Registers another module's metric for `/metrics`.
 pub fn register(metric: Box<dyn prometheus::core::Collector>) {
     let _ = REGISTRY.register(metric);
 }
 
-/// All metrics in Prometheus' text format.
+/// Encodes all metrics in the Prometheus text format.
 #[must_use]
 pub fn render() -> String {
     let histograms =

@@ -1,4 +1,4 @@
-//! Connections to other processes.
+//! Outgoing connections to other processes.
 
 use std::io;
 
@@ -13,33 +13,42 @@ use tower::service_fn;
 
 use crate::tls;
 
-/// A connection, encrypted or not.
+/// A plain or TLS connection.
 pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
-/// `host:port` of an address that may have a scheme. Whether TLS is spoken depends on this process alone, never on what it is told.
+/// Returns the `host:port` part of an address. The scheme is ignored, because only this process's own
+/// configuration decides whether TLS is used.
 #[must_use]
 pub fn bare(address: &str) -> &str {
     address.split_once("://").map_or(address, |(_, rest)| rest).trim_end_matches('/')
 }
 
-/// An address with the scheme that this process speaks.
+/// Returns the address as a URL, with `https` if TLS is enabled and `http` otherwise.
 #[must_use]
 pub fn url(address: &str) -> String {
     format!("{}://{}", if tls::is_on() { "https" } else { "http" }, bare(address))
 }
 
-/// Where a gRPC service is; see [`Dial`].
+/// Creates a gRPC endpoint, to be connected with [`Dial`].
+///
+/// # Errors
+///
+/// Fails if the address is not a valid URI.
 pub fn endpoint(address: &str) -> Result<Endpoint, Error> {
     Endpoint::from_shared(url(address))
 }
 
-/// Connects with the identity of this process.
+/// Connects a gRPC endpoint using this process's TLS identity, if it has one.
 pub trait Dial {
-    /// Now.
+    /// Connects immediately.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the TCP connection, the TLS handshake or the HTTP/2 handshake fails.
     fn dial(&self) -> impl Future<Output = Result<Channel, Error>> + Send;
-    /// At the first call.
+    /// Returns a channel that connects on first use.
     fn dial_lazy(&self) -> Channel;
 }
 
@@ -67,7 +76,7 @@ pub(crate) async fn connect(address: &str, protocol: &[u8]) -> io::Result<Box<dy
     Ok(Box::new(connector.with_alpn(vec![protocol.to_vec()]).connect(name, stream).await?))
 }
 
-/// What went wrong in the end: tonic's own text is only "transport error".
+/// Returns the message of the innermost error source. tonic's own message is only "transport error".
 #[must_use]
 pub fn root_cause(error: &dyn std::error::Error) -> String {
     error.source().map_or_else(|| error.to_string(), root_cause)

@@ -1,4 +1,4 @@
-//! Calls of the HTTP interfaces of other processes.
+//! A minimal client for the HTTP APIs of other processes.
 
 use std::time::Duration;
 
@@ -12,18 +12,23 @@ use crate::dial::{bare, connect, root_cause};
 const TIMEOUT: Duration = Duration::from_secs(10);
 const ANSWER_BYTES_MAX: usize = 1 << 30;
 
-/// Why there is no answer.
+/// Failure of an HTTP call.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// It may or may not have been heard.
+    /// No response was received. The request may or may not have been processed.
     #[error("{address}: {reason}")]
     Unreachable { address: String, reason: String },
-    /// In the other's words.
+    /// The server returned an error status, with this message.
     #[error("{0}")]
     Refused(String),
 }
 
-/// One request on a connection of its own. An answer that is no JSON comes as a string.
+/// Sends one request on a new connection. A response body that is not JSON is returned as a string.
+///
+/// # Errors
+///
+/// Returns `Error::Unreachable` on a connection failure or timeout, and `Error::Rejected` on a non-2xx
+/// status.
 pub async fn call(address: &str, method: &str, path: &str, body: Option<&Value>) -> Result<Value, Error> {
     let address = bare(address);
     let asked = async {

@@ -1,7 +1,8 @@
-//! How the processes of a cluster reach one another, and whom they let in.
+//! Networking between cluster processes: dialing, serving, TLS and role-based access control.
 //!
-//! A process has one identity ([`tls::install`]) or none. With one, everything that it dials and serves is TLS: names are checked against the
-//! address dialled, and the [`Role`] in a caller's certificate against the path that is asked for.
+//! A process has at most one TLS identity ([`tls::install`]). With one, all its outgoing and incoming
+//! connections use TLS: server certificates are verified against the dialed address, and the role in a
+//! caller's certificate is checked against the requested path.
 
 mod dial;
 pub mod http;

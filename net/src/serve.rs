@@ -1,4 +1,4 @@
-//! A port for gRPC and HTTP/1.1.
+//! A server for gRPC and HTTP/1.1 on one port.
 
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -23,34 +23,37 @@ use tower::ServiceExt;
 use crate::dial::Stream;
 use crate::tls::{self, Certificates, Role};
 
-/// Connections get so long to finish their requests when they are to end: streams have no end of their own.
+/// Time allowed for in-flight requests when a connection is shut down. It is bounded because streams never
+/// finish on their own.
 const GRACE: Duration = Duration::from_millis(300);
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
-/// Who has shown no certificate keeps a connection no longer.
+/// Maximum lifetime of a connection without a client certificate.
 const STRANGER_TIMEOUT: Duration = Duration::from_secs(300);
-/// The first byte of TLS.
+/// First byte of a TLS handshake record.
 const HANDSHAKE: u8 = 22;
 const NOT_TLS: &[u8] = b"HTTP/1.0 400 Bad Request\r\n\r\nThis port speaks TLS: ask for https://\n";
 
-/// Who may do what at a port, if the process has an identity.
+/// Access policy of a port. It applies only if TLS is enabled.
 #[derive(Clone, Copy)]
 pub struct Door {
+    /// Whether clients must present a certificate.
     pub certificates: Certificates,
-    /// The least role that may ask for a path.
+    /// Returns the minimum role required for a request path.
     pub role_for: fn(&str) -> Role,
 }
 
 impl Door {
-    /// For what is open to all, or asks for an account itself.
+    /// Policy for endpoints that are public or do their own authentication.
     pub const OPEN: Door = Door { certificates: Certificates::NotAsked, role_for: |_| Role::Anybody };
 }
 
-/// Among the extensions of each request: where it comes from.
+/// Request extension that holds the client's address.
 #[derive(Clone, Copy, Debug)]
 pub struct Caller(pub SocketAddr);
 
-/// Serves until `stop` ends; dropped, it ends all connections at once. `count` hears how many there are.
+/// Serves until `stop` completes. Dropping the future closes all connections immediately.
+/// `on_connection_count` is called with the number of open connections.
 pub async fn serve(
     listener: TcpListener,
     router: Router,
@@ -90,7 +93,7 @@ async fn admit(
     let mut first = [0];
     stream.peek(&mut first).await?;
     if first != [HANDSHAKE] {
-        // What is left unread would reset the connection before the answer arrives.
+        // Read the request first; unread data would reset the connection before the response arrives.
         stream.read_buf(&mut Vec::with_capacity(8192)).await?;
         stream.write_all(NOT_TLS).await?;
         return Err(std::io::Error::other("no TLS"));
@@ -109,7 +112,7 @@ async fn converse(
 ) {
     let (stream, role) = match timeout(HANDSHAKE_TIMEOUT, admit(stream, door.certificates)).await {
         Ok(Ok(admitted)) => admitted,
-        Ok(Err(error)) => return tracing::debug!(%from, %error, "a connection is refused"),
+        Ok(Err(error)) => return tracing::debug!(%from, %error, "connection rejected"),
         Err(_) => return,
     };
     let service = service_fn(move |mut request: Request<Incoming>| {
@@ -127,7 +130,7 @@ async fn converse(
             .max_concurrent_streams(None)
             .initial_stream_window_size(2 << 20)
             .initial_connection_window_size(16 << 20)
-            // Clients cancel requests freely: never answer with GOAWAY.
+            // Clients cancel requests frequently, so never respond to stream resets with GOAWAY.
             .max_pending_accept_reset_streams(usize::MAX)
             .max_local_error_reset_streams(usize::MAX);
     }

@@ -1,7 +1,8 @@
-//! The identity of this process: a folder with `ca.crt`, `tls.crt` and `tls.key`, as Kubernetes mounts a secret.
+//! The TLS identity of this process: a directory with `ca.crt`, `tls.crt` and `tls.key`, laid out like a
+//! Kubernetes TLS secret.
 //!
-//! The files are looked at for every new connection, so they can be replaced while the process runs. What does not fit together, as in
-//! the middle of a replacement, leaves the identity as it was.
+//! The files are checked for every new connection, so they can be rotated at runtime. If they are
+//! inconsistent, for example in the middle of a rotation, the previous identity stays in use.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
@@ -15,16 +16,16 @@ use x509_cert::Certificate;
 use x509_cert::der::Decode;
 use x509_cert::der::oid::db::rfc4519::ORGANIZATIONAL_UNIT_NAME;
 
-/// The authorities that are trusted.
+/// File with the trusted CA certificates.
 pub const AUTHORITY_FILE: &str = "ca.crt";
-/// The own certificate, and what leads from it to an authority.
+/// File with this process's certificate chain.
 pub const CERTIFICATE_FILE: &str = "tls.crt";
-/// Its key.
+/// File with this process's private key.
 pub const KEY_FILE: &str = "tls.key";
 
 static FOLDER: OnceLock<Mutex<Folder>> = OnceLock::new();
 
-/// Why a folder is no identity; one line for the operator.
+/// Failure to load a certificate directory, with a one-line message for the operator.
 #[derive(Debug, thiserror::Error)]
 #[error("certificates in {dir}: {reason}; `rutile cert` makes new ones")]
 pub struct Error {
@@ -32,21 +33,22 @@ pub struct Error {
     reason: String,
 }
 
-/// What a caller may do; each may what those before it may.
+/// Authorization level of a caller. Each role includes the permissions of the preceding ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Role {
-    /// Has shown no certificate.
+    /// A caller without a certificate.
     Anybody,
-    /// Reads and writes keys.
+    /// May read and write keys.
     Client,
-    /// Looks at the cluster and changes it.
+    /// May inspect and administer the cluster.
     Admin,
-    /// A process of the cluster.
+    /// A cluster process.
     Node,
 }
 
 impl Role {
-    /// The organizational unit in the subject of such a certificate. Any other one is a client's.
+    /// Returns the organizational unit (OU) that identifies this role in a certificate subject. Any other OU
+    /// means a client.
     #[must_use]
     pub fn unit(self) -> &'static str {
         match self {
@@ -56,7 +58,7 @@ impl Role {
         }
     }
 
-    /// Of a certificate that has been verified.
+    /// Returns the role of a verified certificate.
     pub(crate) fn of(certificate: &CertificateDer<'_>) -> Role {
         let Ok(certificate) = Certificate::from_der(certificate) else { return Role::Client };
         let is_named = |role: &Role| {
@@ -69,32 +71,33 @@ impl Role {
     }
 }
 
-/// Whether callers show a certificate.
+/// Client certificate requirement of a port.
 #[derive(Clone, Copy, Debug)]
 pub enum Certificates {
-    /// Without one there is no connection.
+    /// Connections without a certificate are rejected.
     Required,
-    /// Some paths are open to anybody.
+    /// A certificate is optional, because some paths are public.
     Optional,
-    /// Browsers would ask their users for one.
+    /// No certificate is requested, because browsers would prompt their users for one.
     NotAsked,
 }
 
-/// Certificate, key and authorities at one time.
+/// A loaded set of certificate, key and trusted CAs.
 pub struct Identity {
+    /// Role granted by this process's certificate.
     pub role: Role,
-    /// When the certificate ends, or the last of the authorities if that is sooner: seconds since 1970.
+    /// Expiry of the certificate, or of the last CA if that is earlier, in Unix seconds.
     pub expires_s: u64,
-    /// For what is not HTTP; asks for no certificate.
+    /// Server configuration for non-HTTP protocols. It requests no client certificate.
     pub server: Arc<ServerConfig>,
-    /// By [`Certificates`].
+    /// HTTP server configurations, indexed by [`ClientAuth`].
     pub(crate) doors: [Arc<ServerConfig>; 3],
     pub(crate) client: Arc<ClientConfig>,
 }
 
 struct Folder {
     dir: PathBuf,
-    /// What was found last, good or not.
+    /// File contents last read, whether valid or not.
     files: Files,
     identity: Arc<Identity>,
 }
@@ -120,7 +123,7 @@ impl Identity {
     fn of([authorities, chain, key]: &Files) -> Result<Identity, Box<dyn std::error::Error>> {
         let (authorities, chain) =
             (certificates(AUTHORITY_FILE, authorities)?, certificates(CERTIFICATE_FILE, chain)?);
-        // The parser's own words may quote the key.
+        // Discard the parser's error message, which may quote the key.
         let key =
             PrivateKeyDer::from_pem_slice(key).map_err(|_| format!("{KEY_FILE} holds no key in PEM form"))?;
         let trusted_until_s = authorities.iter().map(expires_s).max().unwrap_or(0);
@@ -132,7 +135,7 @@ impl Identity {
         let required = verifier().build()?;
         let accepted = required.verify_client_cert(&chain[0], &chain[1..], UnixTime::now());
         accepted.map_err(|error| {
-            format!("whoever trusts {AUTHORITY_FILE} would refuse {CERTIFICATE_FILE} ({error})")
+            format!("peers that trust {AUTHORITY_FILE} would refuse {CERTIFICATE_FILE} ({error})")
         })?;
         let server = |verifier, protocols: &[&str]| {
             let builder = ServerConfig::builder_with_provider(provider.clone())
@@ -161,7 +164,13 @@ impl Identity {
     }
 }
 
-/// Gives the process its identity; once, before anything is dialled or served.
+/// Loads this process's identity from `dir` and returns its role. Call it once, before dialing or serving; a
+/// second call panics.
+///
+/// # Errors
+///
+/// Fails if a file is unreadable or invalid, the certificate is not trusted by the CAs, or the key does not
+/// match it.
 pub fn install(dir: &Path) -> Result<Role, Error> {
     let failed = |reason| Error { dir: dir.to_owned(), reason };
     let files = read(dir).map_err(failed)?;
@@ -172,13 +181,13 @@ pub fn install(dir: &Path) -> Result<Role, Error> {
     Ok(role)
 }
 
-/// Whether the process has an identity.
+/// Returns whether TLS is enabled, that is, whether an identity is installed.
 #[must_use]
 pub fn is_on() -> bool {
     FOLDER.get().is_some()
 }
 
-/// The identity for a new connection.
+/// Returns the identity for a new connection, reloading the files if they have changed.
 #[must_use]
 pub fn identity() -> Option<Arc<Identity>> {
     let mut folder = FOLDER.get()?.lock();

@@ -1,4 +1,4 @@
-//! What a process tells of its own conditions.
+//! The `/vitals` endpoint, through which a process reports its clock, limits, release and certificate expiry.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -9,22 +9,22 @@ use serde::{Deserialize, Serialize};
 
 use crate::tls;
 
-/// Clock, limits, release and certificate of a process.
+/// Clock, limits, release and certificate expiry of a process.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Vitals {
     pub now_ms: u64,
     pub release: String,
     pub open_files_max: Option<u64>,
-    /// Seconds since 1970; none without a certificate.
+    /// Certificate expiry in Unix seconds, or `None` without TLS.
     pub certificate_expires_s: Option<u64>,
 }
 
 impl Vitals {
-    /// Where they are served.
+    /// HTTP path of the endpoint.
     pub const PATH: &str = "/vitals";
 
-    /// Of this process, now.
+    /// Collects the current values for this process.
     #[must_use]
     pub fn own() -> Vitals {
         let limits = std::fs::read_to_string("/proc/self/limits").unwrap_or_default();
@@ -37,12 +37,12 @@ impl Vitals {
         }
     }
 
-    /// Serves them.
+    /// Builds the router for the endpoint.
     pub fn router() -> Router {
         Router::new().route(Vitals::PATH, get(async || Json(Vitals::own())))
     }
 
-    /// What every process adds to its `/metrics`.
+    /// Returns the metrics that every process appends to its `/metrics`.
     #[must_use]
     pub fn metrics() -> String {
         let name = "rutile_certificate_expiry_timestamp_seconds";
@@ -52,7 +52,7 @@ impl Vitals {
     }
 }
 
-/// This machine's clock: milliseconds since 1970.
+/// Returns the system time in Unix milliseconds.
 #[must_use]
 pub fn now_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64

@@ -1,4 +1,4 @@
-//! Configuration of a placement driver.
+//! PD configuration.
 
 use std::path::PathBuf;
 
@@ -6,35 +6,36 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::{Error, Result};
 
-/// Everything that can be set; unknown names are refused.
+/// Configuration of a PD member. Unknown keys are rejected.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub struct Config {
     /// This member's name.
     pub name: String,
-    /// Where the log and the snapshots live.
+    /// Directory for the Raft log and snapshots.
     pub data_dir: PathBuf,
     /// `host:port` to listen on for gRPC and HTTP.
     pub client_addr: String,
-    /// `host:port` that clients are told; empty = `client-addr`.
+    /// `host:port` advertised to clients. Defaults to `client-addr` if empty.
     pub advertise_client_addr: String,
-    /// `host:port` for the other members.
+    /// `host:port` to listen on for other members.
     pub peer_addr: String,
-    /// `name=http://host:port,…` of all members; empty = this one alone.
+    /// All members as `name=http://host:port,…`. Empty for a single member.
     pub initial_cluster: String,
-    /// With an empty data directory: take the place of the member of this name, whose directory is lost for good.
+    /// Replaces the member of the same name after it has permanently lost its data. Requires an empty data
+    /// directory.
     pub replace: bool,
-    /// Without news of a leader for this to twice this time, another member stands for election.
+    /// Raft election timeout. The actual timeout is randomized between this value and twice this value.
     pub election_timeout_ms: u64,
     /// How far ahead of the clock the timestamp window is persisted.
     pub tso_window_ms: u64,
-    /// Replicas per region.
+    /// Number of replicas per region.
     pub replicas_max: u32,
-    /// The log is replaced by a snapshot when it is longer than this.
+    /// Raft log size above which the log is compacted into a snapshot.
     pub log_size_bytes_max: u64,
-    /// How often watches that ask for it are told how far they are.
+    /// Interval of progress notifications for watches that request them.
     pub watch_progress_interval_ms: u64,
-    /// A store that was silent for so long counts as disconnected.
+    /// Time without a heartbeat after which a store is considered disconnected.
     pub store_disconnected_ms: u64,
 }
 
@@ -59,7 +60,7 @@ impl Default for Config {
 }
 
 impl Config {
-    /// What clients dial, with its scheme.
+    /// Returns the advertised client URL, including the scheme.
     #[must_use]
     pub fn client_url(&self) -> String {
         let addr = if self.advertise_client_addr.is_empty() {
@@ -70,19 +71,23 @@ impl Config {
         rutile_net::url(addr)
     }
 
-    /// Whether there are other members.
+    /// Returns whether more than one member is configured.
     #[must_use]
     pub fn is_group(&self) -> bool {
         self.initial_cluster.split(',').filter(|member| !member.trim().is_empty()).count() > 1
     }
 
-    /// What other members dial, with its scheme.
+    /// Returns the peer URL, including the scheme.
     #[must_use]
     pub fn peer_url(&self) -> String {
         format!("http://{}", self.peer_addr)
     }
 
-    /// Refuses settings that cannot work together.
+    /// Validates the configuration.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Error::Config` if a value is out of range or `initial-cluster` is invalid.
     pub fn validate(&self) -> Result<()> {
         let fail = |what: &str| Err(Error::Config(what.into()));
         if self.name.is_empty() {
@@ -108,14 +113,14 @@ impl Config {
     }
 }
 
-/// One of the configured members.
+/// A configured member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// Its seat, and the raft id of the first one there: its place in the list sorted by name, from 1.
+    /// The member's slot, which is also its initial Raft id: its 1-based position in the list sorted by name.
     pub raft_id: u64,
-    /// Its name.
+    /// Member name.
     pub name: String,
-    /// `http://host:port` for the other members.
+    /// Peer URL, as `http://host:port`.
     pub peer_url: String,
 }
 
@@ -127,7 +132,7 @@ pub(crate) fn initial_members(config: &Config) -> Result<(Vec<Member>, usize)> {
         let Some((name, url)) = part.split_once('=').filter(|(name, _)| !name.is_empty()) else {
             return fail(format!("initial-cluster must read name=http://host:port,…, not \"{part}\""));
         };
-        // Whether TLS is spoken is not said here, and may change.
+        // The scheme is not part of the identity, because TLS may be enabled later.
         let url = url.trim_end_matches('/').replacen("https://", "http://", 1);
         if url.strip_prefix("http://").is_none_or(|address| !address.contains(':') || address.contains('/')) {
             return fail(format!("initial-cluster: \"{url}\" is not http://host:port"));

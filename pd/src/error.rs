@@ -1,20 +1,20 @@
-//! What can go wrong in the placement driver.
+//! PD error types.
 
 use std::io;
 use std::path::PathBuf;
 
-/// The result of this crate's functions.
+/// Result type of this crate.
 pub type Result<T> = std::result::Result<T, Error>;
 
-/// Errors of the placement driver. Answers to clients are made from these in `server`.
+/// A PD error. The `server` module converts these into client responses.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The file system refused; nothing was promised to anyone.
+    /// A file system operation failed; nothing was acknowledged.
     #[error("{}: {source}", path.display())]
     Io {
         /// The file or directory.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying I/O error.
         source: io::Error,
     },
     /// Another process uses the directory; stop it or choose another directory.
@@ -23,41 +23,41 @@ pub enum Error {
         /// The directory.
         path: PathBuf,
     },
-    /// A file's content is damaged; restore it from a copy. The placement driver does not start on it.
+    /// A file is corrupt and must be restored from a copy. PD refuses to start.
     #[error("{} is corrupt at offset {offset}: {reason}", path.display())]
     Corrupt {
-        /// The damaged file.
+        /// The corrupt file.
         path: PathBuf,
-        /// Where the damage begins.
+        /// Byte offset at which the corruption starts.
         offset: u64,
-        /// What is wrong there.
+        /// Description of the corruption.
         reason: String,
     },
-    /// The configuration cannot work.
+    /// The configuration is invalid.
     #[error("configuration: {0}")]
     Config(String),
-    /// The other members do not accept this one.
+    /// The other members rejected this member.
     #[error("refused by the other members: {0}")]
     Refused(String),
-    /// This member does not lead; ask the leader.
+    /// This member is not the leader; retry on the leader.
     #[error("not leader")]
     NotLeader,
-    /// The raft group refused the proposal; nothing was written.
+    /// Raft rejected the proposal; nothing was written.
     #[error("raft: {0}")]
     Raft(#[from] raft::Error),
-    /// The log failed or the member stopped in the middle of a write; it may or may not take effect.
+    /// The log failed or the member stopped during a write, which may or may not take effect.
     #[error("result undetermined: {0}")]
     Undetermined(String),
-    /// The member is stopping.
+    /// The member is shutting down.
     #[error("the placement driver is stopping")]
     Stopping,
-    /// A request that makes no sense, told in the words of the protocol.
+    /// The request is invalid. The message is returned to the client verbatim.
     #[error("{0}")]
     Invalid(String),
 }
 
 impl Error {
-    /// Wraps an I/O error with the path it happened at.
+    /// Returns a closure that attaches `path` to an I/O error.
     pub(crate) fn io(path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Error {
         let path = path.into();
         move |source| Error::Io { path, source }

@@ -1,5 +1,8 @@
-//! Safe points: garbage older than the GC safe point may be collected, transactions older than the transaction safe point
-//! are refused. Both only grow. Services (backups, change feeds) hold them back for a time.
+//! GC, transaction and service safe points.
+//!
+//! Versions older than the GC safe point may be collected, and transactions older than the transaction safe
+//! point are rejected. Both only increase. Services such as backups and change feeds hold them back with a
+//! service safe point that has a TTL.
 
 use std::sync::Arc;
 
@@ -15,19 +18,19 @@ use crate::replicated::command::SystemBatch;
 const GC_KEY: &[u8] = b"gc/safe_point";
 const TXN_KEY: &[u8] = b"gc/txn_safe_point";
 const SERVICE_PREFIX: &[u8] = b"gc/service/";
-/// The collector itself; it always has a safe point.
+/// Service id of the GC worker, which always has a safe point.
 const GC_WORKER: &[u8] = b"gc_worker";
 
-/// A service that holds the safe point back.
+/// A safe point registered by a service to hold back GC.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct ServiceSafePoint {
-    /// Its name.
+    /// Name of the service.
     #[prost(bytes = "bytes", tag = "1")]
     pub service_id: Bytes,
-    /// Unix seconds at which it stops to count.
+    /// Expiry time, in Unix seconds.
     #[prost(int64, tag = "2")]
     pub expires_at_s: i64,
-    /// Nothing at or above this may be collected.
+    /// Snapshots at or above this timestamp must remain readable.
     #[prost(uint64, tag = "3")]
     pub safe_point: u64,
 }
@@ -38,38 +41,42 @@ pub struct SafePoints {
     writing: Mutex<()>,
 }
 
-/// The answer to a change of the transaction safe point.
+/// Result of advancing the transaction safe point.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Advanced {
-    /// Before.
+    /// The previous safe point.
     pub old: u64,
-    /// Now.
+    /// The current safe point.
     pub new: u64,
-    /// Who held it back; empty = nobody.
+    /// The service that limited the advance, or empty if there was none.
     pub blocker: String,
 }
 
 impl SafePoints {
-    /// Over the replicated store.
+    /// Creates the safe point manager on top of the replicated store.
     #[must_use]
     pub fn new(store: Arc<Replicated>) -> Self {
         SafePoints { store, writing: Mutex::new(()) }
     }
 
-    /// The GC safe point.
+    /// Returns the GC safe point.
     #[must_use]
     pub fn gc(&self) -> u64 {
         self.store.system_get_u64(GC_KEY)
     }
 
-    /// The transaction safe point, never below the GC safe point.
+    /// Returns the transaction safe point, which is never below the GC safe point.
     #[must_use]
     pub fn txn(&self) -> u64 {
         self.store.system_get_u64(TXN_KEY).max(self.gc())
     }
 
-    /// Raises the GC safe point; the answer is what it is now. One above `now`, a fresh timestamp, is refused: it never goes back, and
-    /// nothing could be read until then.
+    /// Advances the GC safe point and returns its current value. A value above `now`, a fresh timestamp, is
+    /// ignored, because the safe point never decreases and all reads would fail until that time.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the update cannot be replicated.
     pub async fn update_gc(&self, safe_point: u64, now: Timestamp) -> Result<u64> {
         let _writing = self.writing.lock().await;
         let old = self.gc();
@@ -80,12 +87,17 @@ impl SafePoints {
         Ok(safe_point)
     }
 
-    /// Raises the transaction safe point as far as the services let it, and never above `now`.
+    /// Advances the transaction safe point toward `target`, limited by the service safe points.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Error::Invalid` if `target` is above `now` or below the current value. Also fails if the
+    /// update cannot be replicated.
     pub async fn advance_txn(&self, target: u64, now: Timestamp, now_s: i64) -> Result<Advanced> {
         let _writing = self.writing.lock().await;
         let old = self.txn();
         if target > now.0 {
-            return Err(Error::Invalid(format!("the txn safe point {target} lies in the future")));
+            return Err(Error::Invalid(format!("the txn safe point {target} is in the future")));
         }
         if target < old {
             return Err(Error::Invalid(format!("the txn safe point cannot go back from {old} to {target}")));
@@ -108,8 +120,12 @@ impl SafePoints {
         Ok(Advanced { old, new, blocker })
     }
 
-    /// Registers, renews or removes (`ttl_s` ≤ 0) a service. The answer is the service with the smallest safe point.
-    /// A safe point below that smallest one comes too late and is not registered.
+    /// Registers, renews or removes (`ttl_s` ≤ 0) a service safe point, and returns the minimum service safe
+    /// point. A new service is not registered if its safe point is below that minimum.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the update cannot be replicated.
     pub async fn update_service(
         &self,
         id: Bytes,
@@ -133,7 +149,7 @@ impl SafePoints {
         Ok(self.smallest(now_s))
     }
 
-    /// The services that count now.
+    /// Returns the service safe points that have not expired.
     #[must_use]
     pub fn services(&self, now_s: i64) -> Vec<ServiceSafePoint> {
         let records = self.store.read().system_scan(SERVICE_PREFIX);
@@ -174,7 +190,7 @@ mod tests {
         let now = Timestamp(100);
         assert_eq!(points.update_gc(10, now).await.unwrap(), 10);
         assert_eq!(points.update_gc(5, now).await.unwrap(), 10);
-        assert_eq!(points.update_gc(101, now).await.unwrap(), 10, "nobody could read any more");
+        assert_eq!(points.update_gc(101, now).await.unwrap(), 10, "a future safe point would block all reads");
         assert!(points.advance_txn(u64::MAX, now, 1000).await.is_err());
         assert_eq!(points.txn(), 10);
 

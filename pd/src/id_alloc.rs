@@ -1,6 +1,6 @@
-//! Ids for stores, regions and peers: unique in the cluster, never given out twice.
+//! Allocator of cluster-wide unique ids for stores, regions and peers.
 //!
-//! A batch of ids is reserved in the replicated store ahead; a restart skips what was left of it.
+//! Ids are reserved in batches in the replicated store; a restart skips the unused rest of a batch.
 
 use std::sync::Arc;
 
@@ -13,27 +13,32 @@ use crate::replicated::command::SystemBatch;
 pub(crate) const RESERVED_KEY: &[u8] = b"id/reserved";
 const BATCH: u64 = 128;
 
-/// Gives out ids.
+/// Allocates unique ids.
 pub struct IdAllocator {
     store: Arc<Replicated>,
     range: Mutex<Range>,
 }
 
-/// Ids `last + 1 ..= reserved` may be given out.
+/// Ids `last + 1 ..= reserved` are available.
 struct Range {
     last: u64,
     reserved: u64,
 }
 
 impl IdAllocator {
-    /// Starts after everything that was reserved.
+    /// Creates an allocator that starts after all previously reserved ids.
     #[must_use]
     pub fn open(store: Arc<Replicated>) -> Self {
         let reserved = store.system_get_u64(RESERVED_KEY);
         IdAllocator { store, range: Mutex::new(Range { last: reserved, reserved }) }
     }
 
-    /// `count` ids in a row; the answer is the largest.
+    /// Allocates `count` consecutive ids and returns the largest.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Error::Invalid` if `count` is 0 or above 2^20. Also fails if a reservation cannot be
+    /// replicated.
     pub async fn allocate(&self, count: u64) -> Result<u64> {
         if count == 0 || count > 1 << 20 {
             return Err(Error::Invalid(format!("cannot allocate {count} ids at once")));
@@ -50,7 +55,11 @@ impl IdAllocator {
         Ok(range.last)
     }
 
-    /// Gives back what was reserved and not used, at a clean stop. No ids after this.
+    /// Releases the unused reserved ids on a clean shutdown. No ids may be allocated afterwards.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the update cannot be replicated.
     pub async fn close(&self) -> Result<()> {
         let mut range = self.range.lock().await;
         let last = range.last.to_be_bytes().to_vec();

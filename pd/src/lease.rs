@@ -1,7 +1,7 @@
-//! Lifetimes of the etcd service's leases.
+//! Lease expiry for the etcd service.
 //!
-//! What a lease is, and its keys, is replicated; how long it still lives is known to the leader alone. A new leader gives
-//! every lease its full time again, so a lease never ends early.
+//! Leases and their keys are replicated, but only the leader tracks their deadlines. A new leader resets
+//! every lease to its full TTL, so a lease never expires early.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,10 +15,10 @@ use crate::error::Result;
 use crate::replicated::Replicated;
 use crate::replicated::command::{LeaseGrant, LeaseRevoke, Op, Outcome};
 
-/// The longest time to live.
+/// Maximum lease TTL, in seconds.
 const TTL_S_MAX: i64 = 9_000_000;
 
-/// The leases' deadlines.
+/// Tracks lease deadlines on the leader.
 pub struct Leases {
     store: Arc<Replicated>,
     deadlines: Mutex<BTreeMap<i64, Instant>>,
@@ -26,7 +26,7 @@ pub struct Leases {
 }
 
 impl Leases {
-    /// Gives every stored lease its full time.
+    /// Loads the stored leases and gives each its full TTL.
     #[must_use]
     pub fn open(store: Arc<Replicated>) -> Arc<Self> {
         let now = Instant::now();
@@ -35,7 +35,11 @@ impl Leases {
         Arc::new(Leases { store, deadlines: Mutex::new(deadlines), changed: Notify::new() })
     }
 
-    /// A new lease; `None` when the id is taken. Id 0 lets us choose.
+    /// Grants a lease, or returns `None` if the id is taken. An id of 0 selects a random id.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the grant cannot be replicated.
     pub async fn grant(&self, id: i64, ttl_s: i64) -> Result<Option<LeaseGrant>> {
         let ttl_s = ttl_s.clamp(1, TTL_S_MAX);
         let id = if id == 0 { (rand::random::<u64>() >> 1).max(1) as i64 } else { id };
@@ -50,33 +54,37 @@ impl Leases {
         }
     }
 
-    /// Ends a lease and removes its keys; false when there is none.
+    /// Revokes a lease and deletes its keys. Returns `false` if the lease does not exist.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the revocation cannot be replicated.
     pub async fn revoke(&self, id: i64) -> Result<bool> {
         let outcome = self.store.propose(Op::LeaseRevoke(LeaseRevoke { id })).await?;
         self.deadlines.lock().remove(&id);
         Ok(outcome == Outcome::LeaseRevoked(true))
     }
 
-    /// Gives a lease its full time again; the answer is that time in seconds, `None` when the lease is gone.
+    /// Renews a lease and returns its TTL in seconds, or `None` if it has expired or does not exist.
     pub fn keep_alive(&self, id: i64) -> Option<i64> {
         let ttl_s = self.store.read().lease(id)?.ttl_s;
         let mut deadlines = self.deadlines.lock();
         let deadline = deadlines.get_mut(&id)?;
         let now = Instant::now();
         if *deadline <= now {
-            return None; // its end is being proposed
+            return None; // Its revocation is being proposed.
         }
         *deadline = now + seconds(ttl_s);
         Some(ttl_s)
     }
 
-    /// Seconds left, `None` when the lease is gone.
+    /// Returns the remaining TTL in seconds, or `None` if the lease does not exist.
     pub fn seconds_left(&self, id: i64) -> Option<i64> {
         let deadline = *self.deadlines.lock().get(&id)?;
         Some(deadline.saturating_duration_since(Instant::now()).as_secs() as i64)
     }
 
-    /// Ends leases when their time is over; runs until dropped. Sleeps while no lease is near its end.
+    /// Revokes leases as they expire, sleeping until the next deadline. Runs until dropped.
     pub async fn run(self: Arc<Self>) {
         loop {
             let next = self.deadlines.lock().values().min().copied();
@@ -103,7 +111,7 @@ impl Leases {
             .collect();
         for id in over {
             if let Err(error) = self.revoke(id).await {
-                tracing::warn!(lease = id, %error, "could not end a lease, trying again");
+                tracing::warn!(lease = id, %error, "failed to revoke an expired lease, retrying");
                 tokio::time::sleep(Duration::from_millis(500)).await;
             }
         }

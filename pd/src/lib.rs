@@ -1,8 +1,8 @@
-//! The placement driver: timestamps, the cluster map, ids, safe points, and a small replicated key-value store.
+//! The placement driver (PD): timestamp oracle, cluster metadata, id allocation, GC safe points, scheduling
+//! and a small replicated key-value store.
 //!
-//! Rooms, upper ones import lower ones only:
+//! Each layer imports only the layers to its right:
 //! `server` → `schedule` → `cluster` → `tso`, `id_alloc`, `gc_safe_point`, `lease` → `replicated`.
-//! The life of a request is told in DESIGN.md.
 
 pub mod cluster;
 pub mod config;

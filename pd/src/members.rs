@@ -1,8 +1,9 @@
-//! Who belongs to the placement driver: the configured list, and what each member says of itself.
+//! PD membership: the configured member list and each member's identity.
 //!
-//! The list is fixed when a data directory is made. A member that disagrees with it, comes from another cluster, or lost its
-//! directory is refused: a member that forgot its votes could elect a leader without acknowledged writes. A successor has its name and seat, but
-//! a raft id of its own, which is larger than those before it.
+//! The list is fixed when the data directory is created. A member is rejected if it has a different list,
+//! belongs to another cluster or has lost its data directory, because a member that forgot its votes could
+//! elect a leader that lacks acknowledged writes. A replacement member (successor) has the same name and slot
+//! as the lost one, but a new, larger Raft id.
 
 use std::path::Path;
 
@@ -14,47 +15,47 @@ use crate::config::{Config, Member, initial_members};
 use crate::error::{Error, Result};
 use crate::replicated::SEATS;
 
-/// Where a directory says whose it is.
+/// File in the data directory that identifies its member.
 const FILE: &str = "member.toml";
-/// Records of the replicated state: `member/<name>` → [`MemberRecord`].
+/// Key prefix of the replicated records `member/<name>` → [`MemberRecord`].
 pub const RECORD_PREFIX: &[u8] = b"member/";
 
-/// What the replicated state knows of a member.
+/// The replicated record of a member.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct MemberRecord {
-    /// Drawn when its directory was made.
+    /// Random id generated when the member's data directory was created.
     #[prost(uint64, tag = "1")]
     pub incarnation: u64,
-    /// `http://host:port` for clients.
+    /// Client URL, as `http://host:port`.
     #[prost(string, tag = "2")]
     pub client_url: String,
-    /// Of the program.
+    /// Version of the member's binary.
     #[prost(string, tag = "3")]
     pub version: String,
-    /// Its raft id if it has replaced a member, else 0.
+    /// The member's Raft id if it replaced another member, otherwise 0.
     #[prost(uint64, tag = "4")]
     pub successor_id: u64,
-    /// Where the other members find it.
+    /// Peer URL.
     #[prost(string, tag = "5")]
     pub peer_url: String,
 }
 
 impl MemberRecord {
-    /// Whether somebody of this name is that member, or a later one in its place.
+    /// Returns whether a member with this identity is the recorded member or a later replacement.
     #[must_use]
     pub fn admits(&self, incarnation: u64, successor_id: u64) -> bool {
         incarnation == self.incarnation || successor_id > self.successor_id
     }
 }
 
-/// All members, and which of them this is.
+/// The member list and the identity of the local member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Members {
     all: Vec<Member>,
     own: usize,
-    /// Of this member's directory.
+    /// Random id of the local data directory.
     pub incarnation: u64,
-    /// This member's raft id if it has replaced another, else 0.
+    /// The local member's Raft id if it replaced another member, otherwise 0.
     pub successor_id: u64,
 }
 
@@ -69,7 +70,12 @@ struct Identity {
 }
 
 impl Members {
-    /// Reads the list out of the configuration.
+    /// Parses the member list from the configuration.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Error::Config` if the list is malformed, has duplicates, omits this member or does not have
+    /// 1, 3 or 5 members.
     pub fn parse(config: &Config) -> Result<Self> {
         let (all, own) = initial_members(config)?;
         let successor_id =
@@ -77,7 +83,12 @@ impl Members {
         Ok(Members { all, own, incarnation: 0, successor_id })
     }
 
-    /// Makes the directory this member's, or refuses one that is another's.
+    /// Writes this member's identity to a new data directory, or verifies the identity of an existing one.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Error::Config` if the directory belongs to another member or cluster. Also fails if the
+    /// identity file is unreadable, unwritable or corrupt.
     pub fn claim(&mut self, dir: &Path) -> Result<()> {
         let path = dir.join(FILE);
         let members = self.list();
@@ -130,19 +141,23 @@ impl Members {
             .map_err(Error::io(path))
     }
 
-    /// This member.
+    /// Returns the local member.
     #[must_use]
     pub fn me(&self) -> &Member {
         &self.all[self.own]
     }
 
-    /// This member's id in the raft group.
+    /// Returns the local member's Raft id.
     #[must_use]
     pub fn raft_id(&self) -> u64 {
         self.successor_id.max(self.me().raft_id)
     }
 
-    /// As a directory knows them.
+    /// Loads the member list from a data directory.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the identity file is missing or invalid.
     pub fn of_dir(dir: &Path) -> Result<Self> {
         let path = dir.join(FILE);
         let text = std::fs::read_to_string(&path).map_err(Error::io(path))?;
@@ -153,38 +168,44 @@ impl Members {
         Ok(members)
     }
 
-    /// All members by name.
+    /// Returns all members, sorted by name.
     #[must_use]
     pub fn all(&self) -> &[Member] {
         &self.all
     }
 
-    /// The other members.
+    /// Returns all members except the local one.
     pub fn others(&self) -> impl Iterator<Item = &Member> {
         let own = self.me().raft_id;
         self.all.iter().filter(move |member| member.raft_id != own)
     }
 
-    /// A member by its raft id.
+    /// Returns the member whose slot matches `raft_id`.
     #[must_use]
     pub fn by_raft_id(&self, raft_id: u64) -> Option<&Member> {
         self.all.iter().find(|member| member.raft_id == raft_id % SEATS)
     }
 
-    /// Whether there is more than one.
+    /// Returns whether there is more than one member.
     #[must_use]
     pub fn is_group(&self) -> bool {
         self.all.len() > 1
     }
 
-    /// As written in a configuration, sorted by name.
+    /// Formats the list in `initial-cluster` syntax, sorted by name.
     #[must_use]
     pub fn list(&self) -> String {
         let each: Vec<String> = self.all.iter().map(|m| format!("{}={}", m.name, m.peer_url)).collect();
         each.join(",")
     }
 
-    /// Why another member is refused; `cluster_id` is ours (0: not known yet), `known` what is recorded of it.
+    /// Validates the introduction of another member. `cluster_id` is the local cluster id (0 if not yet
+    /// known), and `known` is the other member's stored record.
+    ///
+    /// # Errors
+    ///
+    /// Returns the reason for rejection if the member list, name, cluster id or data directory does not
+    /// match.
     pub fn check(
         &self,
         other: &Introduction,
@@ -193,7 +214,7 @@ impl Members {
     ) -> std::result::Result<(), String> {
         let (me, name) = (&self.me().name, &other.name);
         let list = self.list();
-        // A successor may be at another address.
+        // A replacement member may have a different address.
         let names = other.members.split(',').filter_map(|member| member.split('=').next());
         let has_moved = (self.successor_id != 0 || other.successor_id != 0)
             && names.eq(self.all.iter().map(|member| &member.name));

@@ -1,48 +1,52 @@
-//! Metrics of the placement driver.
+//! Prometheus metrics of PD.
 
 use std::time::Instant;
 
 use prometheus::{Histogram, HistogramOpts, IntCounter, IntGauge, IntGaugeVec, Opts, Registry, TextEncoder};
 
-/// Counters and gauges, in a registry of their own so that several servers fit one process.
+/// PD metrics. They use a private registry so that several servers can run in one process.
 pub struct Metrics {
     registry: Registry,
-    /// Timestamps given out.
+    /// Number of timestamps allocated.
     pub timestamps: IntCounter,
-    /// Requests for timestamps.
+    /// Number of TSO requests.
     pub tso_requests: IntCounter,
-    /// Time until a request for timestamps from another process is answered.
+    /// Latency of TSO requests from other processes.
     pub tso_seconds: Histogram,
-    /// Heartbeats of regions.
+    /// Number of region heartbeats received.
     pub region_heartbeats: IntCounter,
-    /// Heartbeats of stores.
+    /// Number of store heartbeats received.
     pub store_heartbeats: IntCounter,
-    /// Regions known.
+    /// Number of known regions.
     pub regions: IntGauge,
-    /// Stores known.
+    /// Number of known stores.
     pub stores: IntGauge,
-    /// Open client connections.
+    /// Number of open client connections.
     pub connections: IntGauge,
-    /// Time from a change to its acknowledgement.
+    /// Latency of replicated writes.
     pub write_seconds: Histogram,
-    /// Time of one look at the cluster by all schedulers.
+    /// Duration of one round of all schedulers.
     pub schedule_seconds: Histogram,
-    /// Operators by reason and by how they stand; set when metrics are asked for.
+    /// Operator counts by reason and event. Updated on scrape.
     pub operators: IntGaugeVec,
-    /// Operators under way by kind; set when metrics are asked for.
+    /// Running operators by kind. Updated on scrape.
     pub operators_running: IntGaugeVec,
-    /// Stores by state; set when metrics are asked for.
+    /// Store counts by state. Updated on scrape.
     pub store_states: IntGaugeVec,
-    /// Room of each store; set when metrics are asked for.
+    /// Disk space of each store. Updated on scrape.
     pub store_bytes: IntGaugeVec,
-    /// Regions with too few replicas that are up; set when metrics are asked for.
+    /// Number of regions with too few live replicas. Updated on scrape.
     pub regions_unwell: IntGauge,
-    /// Numbers of the raft group by name; set when metrics are asked for.
+    /// Statistics of PD's Raft group, by name. Updated on scrape.
     pub raft: IntGaugeVec,
 }
 
 impl Metrics {
-    /// All at zero.
+    /// Creates and registers all metrics.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a metric definition is invalid or registered twice.
     pub fn new() -> Result<Self, prometheus::Error> {
         let registry = Registry::new();
         let counter = |name: &str, help: &str| -> Result<IntCounter, prometheus::Error> {
@@ -56,14 +60,14 @@ impl Metrics {
             Ok(gauge)
         };
         let write_seconds = Histogram::with_opts(
-            HistogramOpts::new("rutile_pd_write_duration_seconds", "From a change to its acknowledgement")
+            HistogramOpts::new("rutile_pd_write_duration_seconds", "Latency of replicated writes")
                 .buckets(prometheus::exponential_buckets(0.0001, 2.0, 14)?),
         )?;
         registry.register(Box::new(write_seconds.clone()))?;
         let tso_seconds = Histogram::with_opts(
             HistogramOpts::new(
                 "rutile_pd_tso_duration_seconds",
-                "From a request for timestamps to its answer",
+                "Latency of TSO requests",
             )
             .buckets(prometheus::exponential_buckets(0.000_001, 4.0, 12)?),
         )?;
@@ -71,7 +75,7 @@ impl Metrics {
         let schedule_seconds = Histogram::with_opts(
             HistogramOpts::new(
                 "rutile_pd_schedule_duration_seconds",
-                "One look at the cluster by all schedulers",
+                "Duration of one round of all schedulers",
             )
             .buckets(prometheus::exponential_buckets(0.0001, 4.0, 8)?),
         )?;
@@ -82,34 +86,34 @@ impl Metrics {
             Ok(gauges)
         };
         Ok(Metrics {
-            timestamps: counter("rutile_pd_timestamps_total", "Timestamps given out")?,
+            timestamps: counter("rutile_pd_timestamps_total", "Timestamps allocated")?,
             tso_seconds,
-            tso_requests: counter("rutile_pd_tso_requests_total", "Requests for timestamps")?,
-            region_heartbeats: counter("rutile_pd_region_heartbeats_total", "Heartbeats of regions")?,
-            store_heartbeats: counter("rutile_pd_store_heartbeats_total", "Heartbeats of stores")?,
-            regions: gauge("rutile_pd_regions", "Regions known")?,
-            stores: gauge("rutile_pd_stores", "Stores known")?,
+            tso_requests: counter("rutile_pd_tso_requests_total", "TSO requests")?,
+            region_heartbeats: counter("rutile_pd_region_heartbeats_total", "Region heartbeats received")?,
+            store_heartbeats: counter("rutile_pd_store_heartbeats_total", "Store heartbeats received")?,
+            regions: gauge("rutile_pd_regions", "Number of regions")?,
+            stores: gauge("rutile_pd_stores", "Number of stores")?,
             connections: gauge("rutile_pd_connections", "Open client connections")?,
             write_seconds,
             schedule_seconds,
             operators: gauges("rutile_pd_operators", "Operators by reason and event", &["reason", "event"])?,
             operators_running: gauges(
                 "rutile_pd_operators_running",
-                "Operators under way by kind",
+                "Running operators by kind",
                 &["kind"],
             )?,
             store_states: gauges("rutile_pd_store_states", "Stores by state", &["state"])?,
-            store_bytes: gauges("rutile_pd_store_bytes", "Room of the stores", &["store", "kind"])?,
+            store_bytes: gauges("rutile_pd_store_bytes", "Disk space of each store", &["store", "kind"])?,
             regions_unwell: gauge(
                 "rutile_pd_regions_lacking_replicas",
-                "Regions with too few replicas that are up",
+                "Under-replicated regions",
             )?,
-            raft: gauges("rutile_pd_raft", "Numbers of the raft group of the members", &["name"])?,
+            raft: gauges("rutile_pd_raft", "Statistics of the PD Raft group", &["name"])?,
             registry,
         })
     }
 
-    /// Measures one change.
+    /// Awaits a write and records its latency.
     pub async fn time_write<T>(&self, change: impl Future<Output = T>) -> T {
         let start = Instant::now();
         let result = change.await;
@@ -117,7 +121,7 @@ impl Metrics {
         result
     }
 
-    /// In Prometheus' text format.
+    /// Encodes all metrics in the Prometheus text format.
     #[must_use]
     pub fn text(&self) -> String {
         TextEncoder::new().encode_to_string(&self.registry.gather()).unwrap_or_default()

@@ -1,11 +1,14 @@
-//! Timestamps: unix milliseconds `<< 18 | logical`.
+//! Timestamp oracle (TSO). A timestamp is `unix_ms << 18 | logical`.
 //!
-//! Invariants: every timestamp is larger than all before it, over restarts and clocks that go backwards; a batch lies in
-//! one millisecond; no timestamp reaches the persisted `window_end_ms`, from which the next life of the process starts.
+//! Invariants:
 //!
-//! The window is extended while half of it is left, on the raft thread and only when timestamps are asked for, so that an
-//! idle cluster writes nothing. The fast path is one compare-and-swap. A leader gives out timestamps only while it holds its
-//! lease, and begins after the window that its predecessor persisted: no two leaders ever give out timestamps side by side.
+//! - Timestamps strictly increase, even across restarts and backward clock jumps.
+//! - All timestamps of a batch share one millisecond.
+//! - No timestamp reaches the persisted `window_end_ms`, where the next process or leader starts.
+//!
+//! The window is extended on the Raft thread when half of it is left, and only on demand, so an idle cluster
+//! writes nothing. The fast path is one compare-and-swap. A leader allocates only while it holds the leader
+//! lease, and starts after its predecessor's window, so two leaders never allocate concurrently.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -18,16 +21,16 @@ use crate::replicated::Replicated;
 use crate::replicated::command::{Op, Outcome, SystemBatch};
 
 pub(crate) const WINDOW_KEY: &[u8] = b"tso/window_end_ms";
-/// Largest number of timestamps that one request gets: they fit one millisecond.
+/// Maximum number of timestamps per request, so that a batch fits in one millisecond.
 pub const COUNT_MAX: u32 = (1 << LOGICAL_BITS) - 1;
 
-/// Where the milliseconds come from.
+/// Source of physical time.
 pub trait Clock: Send + Sync {
-    /// Unix milliseconds now; may go backwards.
+    /// Returns the current Unix time in milliseconds. It may go backwards.
     fn now_ms(&self) -> u64;
 }
 
-/// The machine's clock.
+/// The system clock.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SystemClock;
 
@@ -37,22 +40,22 @@ impl Clock for SystemClock {
     }
 }
 
-/// Gives out timestamps, while this member leads.
+/// Allocates timestamps while this member is the leader.
 pub struct Tso {
     group: Arc<Replicated>,
     clock: Arc<dyn Clock>,
     window_ms: u64,
-    /// The term in which timestamps are given out; 0 = none.
+    /// Raft term in which timestamps are allocated, or 0 if inactive.
     term: AtomicU64,
-    /// The largest timestamp given out.
+    /// Largest timestamp allocated so far.
     last: AtomicU64,
-    /// Persisted: milliseconds that this life must not reach.
+    /// Persisted exclusive upper bound on the physical time of allocated timestamps.
     window_end_ms: AtomicU64,
     extending: AtomicBool,
 }
 
 impl Tso {
-    /// Gives out nothing until [`Tso::begin`].
+    /// Creates an allocator that is inactive until [`Tso::activate`] is called.
     #[must_use]
     pub fn new(group: Arc<Replicated>, clock: Arc<dyn Clock>, window_ms: u64) -> Arc<Self> {
         Arc::new(Tso {
@@ -66,7 +69,11 @@ impl Tso {
         })
     }
 
-    /// Starts after everything that an earlier life or leader may have given out, in the current term.
+    /// Creates an allocator and activates it in the current term.
+    ///
+    /// # Errors
+    ///
+    /// Fails if this member is not the leader or the window cannot be persisted.
     pub async fn open(group: Arc<Replicated>, clock: Arc<dyn Clock>, window_ms: u64) -> Result<Arc<Self>> {
         let term = group.role().term;
         let tso = Self::new(group, clock, window_ms);
@@ -74,7 +81,12 @@ impl Tso {
         Ok(tso)
     }
 
-    /// Gives out timestamps as the leader of `term`, whose state holds everything acknowledged before.
+    /// Starts allocating as the leader of `term`, above every timestamp of earlier leaders. The local state
+    /// must include all previously acknowledged writes.
+    ///
+    /// # Errors
+    ///
+    /// Fails if this member is not the leader in `term` or the window cannot be persisted.
     pub async fn begin(self: &Arc<Self>, term: u64) -> Result<()> {
         self.end();
         let old_end_ms = self.group.system_get_u64(WINDOW_KEY);
@@ -84,13 +96,18 @@ impl Tso {
         self.extend(start_ms).await
     }
 
-    /// Gives out nothing more: another member may lead.
+    /// Stops allocating, because another member may become the leader.
     pub fn end(&self) {
         self.term.store(0, Ordering::Release);
         self.window_end_ms.store(0, Ordering::Release);
     }
 
-    /// `count` timestamps: the answer is the largest, the others are directly below it.
+    /// Allocates `count` consecutive timestamps and returns the largest.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Error::Invalid` if `count` is out of range and `Error::NotLeader` without the leader lease.
+    /// Also fails if the window cannot be extended.
     pub async fn allocate(self: &Arc<Self>, count: u32) -> Result<Timestamp> {
         loop {
             match self.try_allocate(count)? {
@@ -100,7 +117,12 @@ impl Tso {
         }
     }
 
-    /// The same without waiting; `Err(ms)` when the window must be extended beyond that millisecond first.
+    /// Allocates timestamps without waiting. The inner `Err(ms)` means that the window must first be extended
+    /// beyond that millisecond.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Error::Invalid` if `count` is out of range and `Error::NotLeader` without the leader lease.
     pub fn try_allocate(self: &Arc<Self>, count: u32) -> Result<std::result::Result<Timestamp, u64>> {
         if count == 0 || count > COUNT_MAX {
             return Err(Error::Invalid(format!("tso count must be between 1 and {COUNT_MAX}, not {count}")));
@@ -120,7 +142,8 @@ impl Tso {
             }
             match self.last.compare_exchange_weak(last, next.0, Ordering::AcqRel, Ordering::Relaxed) {
                 Ok(_) => {
-                    // Asked after the timestamp was taken: at that moment nobody else gave out larger ones.
+                    // Check the lease after taking the timestamp. This proves that no other leader had
+                    // allocated a larger one.
                     if !self.group.holds_lease(term) {
                         return Err(Error::NotLeader);
                     }
@@ -134,7 +157,7 @@ impl Tso {
         }
     }
 
-    /// The largest timestamp given out so far.
+    /// Returns the largest timestamp allocated so far.
     #[must_use]
     pub fn last(&self) -> Timestamp {
         Timestamp(self.last.load(Ordering::Acquire))
@@ -146,7 +169,7 @@ impl Tso {
     }
 
     async fn extend(&self, from_ms: u64) -> Result<()> {
-        // Read first: what follows must not be written in a later term.
+        // Read the term first, so that the write below cannot happen in a later term.
         let term = self.term.load(Ordering::Acquire);
         if term == 0 {
             return Err(Error::NotLeader);
@@ -167,7 +190,7 @@ impl Tso {
         self.group.in_term(term).propose_with(Op::System(batch), move |result| {
             match result {
                 Ok(Outcome::System { applied: true }) => this.raise_window(end_ms),
-                // The next request that needs the window tells its caller.
+                // The next request that needs the window reports the error to its caller.
                 other => tracing::debug!(?other, "the timestamp window was not extended"),
             }
             this.extending.store(false, Ordering::Release);
@@ -178,7 +201,12 @@ impl Tso {
         self.window_end_ms.fetch_max(end_ms, Ordering::AcqRel);
     }
 
-    /// Gives back the rest of the window, so that the next life starts at the clock. No timestamps after this.
+    /// Releases the unused part of the window, so that the next start uses the current time. No timestamps
+    /// are allocated afterwards.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the update cannot be replicated.
     pub async fn close(&self) -> Result<()> {
         let term = self.term.load(Ordering::Acquire);
         if term == 0 {
@@ -194,7 +222,7 @@ impl Tso {
     }
 }
 
-/// The largest of the next `count` timestamps, all in one millisecond.
+/// Returns the largest of the next `count` timestamps, which all share one millisecond.
 fn next_after(last: Timestamp, now_ms: u64, count: u64) -> Timestamp {
     if now_ms > last.physical_ms() {
         return Timestamp::compose(now_ms, count);
@@ -243,7 +271,7 @@ mod tests {
             let tso = Tso::open(store.clone(), clock.clone(), 300).await.unwrap();
             for step in 0..400 {
                 let ts = tso.allocate(1 + step % 5).await.unwrap();
-                assert!(ts > last, "life {life}: {ts} after {last}");
+                assert!(ts > last, "restart {life}: {ts} after {last}");
                 last = ts;
                 clock.0.fetch_add(7, Ordering::Relaxed);
             }

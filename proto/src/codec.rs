@@ -10,7 +10,7 @@ const GROUP_SIZE_BYTES: usize = 8;
 const MARKER: u8 = 0xFF;
 const SIGN_MASK: u64 = 1 << 63;
 
-/// An encoding that this module did not make.
+/// Error for input that is not a valid encoding.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CodecError {
     /// The input ends inside a value.
@@ -23,7 +23,7 @@ pub enum CodecError {
 
 type Result<T> = std::result::Result<T, CodecError>;
 
-/// Length in bytes of the memcomparable encoding of `len` bytes.
+/// Returns the length of the memcomparable encoding of `len` bytes.
 #[must_use]
 pub const fn encoded_bytes_len(len: usize) -> usize {
     (len / GROUP_SIZE_BYTES + 1) * (GROUP_SIZE_BYTES + 1)
@@ -44,7 +44,7 @@ pub fn encode_bytes(out: &mut Vec<u8>, key: &[u8]) {
     out.push(MARKER - pad as u8);
 }
 
-/// The memcomparable encoding of `key`.
+/// Returns the memcomparable encoding of `key`.
 #[must_use]
 pub fn encoded_bytes(key: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(encoded_bytes_len(key.len()));
@@ -53,13 +53,21 @@ pub fn encoded_bytes(key: &[u8]) -> Vec<u8> {
 }
 
 /// Decodes one value from the front of `input` and advances `input` past it.
+///
+/// # Errors
+///
+/// Fails if the input is truncated or has invalid padding.
 pub fn decode_bytes(input: &mut &[u8]) -> Result<Vec<u8>> {
     let mut out = Vec::with_capacity(input.len() / 9 * 8);
     decode_bytes_into(input, &mut out)?;
     Ok(out)
 }
 
-/// As [`decode_bytes`], appending to `out`. After an error `out` may hold a part of the value.
+/// Like [`decode_bytes`], but appends to `out`. After an error, `out` may hold part of the value.
+///
+/// # Errors
+///
+/// Fails if the input is truncated or has invalid padding.
 pub fn decode_bytes_into(input: &mut &[u8], out: &mut impl BufMut) -> Result<()> {
     loop {
         if input.len() < GROUP_SIZE_BYTES + 1 {
@@ -82,7 +90,11 @@ pub fn decode_bytes_into(input: &mut &[u8], out: &mut impl BufMut) -> Result<()>
     }
 }
 
-/// Length of the encoded value at the front of `input`, without decoding it.
+/// Returns the length of the encoded value at the front of `input`, without decoding it.
+///
+/// # Errors
+///
+/// Returns `CodecError::UnexpectedEof` if the input is truncated.
 pub fn encoded_prefix_len(input: &[u8]) -> Result<usize> {
     let mut at = GROUP_SIZE_BYTES;
     loop {
@@ -95,6 +107,10 @@ pub fn encoded_prefix_len(input: &[u8]) -> Result<usize> {
 }
 
 /// Decodes a value that fills the whole input.
+///
+/// # Errors
+///
+/// Fails if the input is truncated, has invalid padding or has trailing bytes.
 pub fn decode_bytes_exact(mut input: &[u8]) -> Result<Vec<u8>> {
     let out = decode_bytes(&mut input)?;
     if input.is_empty() { Ok(out) } else { Err(CodecError::InvalidPadding) }
@@ -131,31 +147,48 @@ fn take_u64(input: &mut &[u8]) -> Result<u64> {
     Ok(u64::from_be_bytes(*head))
 }
 
-/// Reads what [`encode_u64`] wrote and advances `input`.
+/// Decodes a value written by [`encode_u64`] and advances `input`.
+///
+/// # Errors
+///
+/// Returns `CodecError::UnexpectedEof` if fewer than 8 bytes remain.
 #[inline]
 pub fn decode_u64(input: &mut &[u8]) -> Result<u64> {
     take_u64(input)
 }
 
-/// Reads what [`encode_u64_desc`] wrote and advances `input`.
+/// Decodes a value written by [`encode_u64_desc`] and advances `input`.
+///
+/// # Errors
+///
+/// Returns `CodecError::UnexpectedEof` if fewer than 8 bytes remain.
 #[inline]
 pub fn decode_u64_desc(input: &mut &[u8]) -> Result<u64> {
     Ok(!take_u64(input)?)
 }
 
-/// Reads what [`encode_i64`] wrote and advances `input`.
+/// Decodes a value written by [`encode_i64`] and advances `input`.
+///
+/// # Errors
+///
+/// Returns `CodecError::UnexpectedEof` if fewer than 8 bytes remain.
 #[inline]
 pub fn decode_i64(input: &mut &[u8]) -> Result<i64> {
     Ok((take_u64(input)? ^ SIGN_MASK) as i64)
 }
 
-/// Reads what [`encode_f64`] wrote and advances `input`.
+/// Decodes a value written by [`encode_f64`] and advances `input`.
+///
+/// # Errors
+///
+/// Returns `CodecError::UnexpectedEof` if fewer than 8 bytes remain.
 pub fn decode_f64(input: &mut &[u8]) -> Result<f64> {
     let bits = take_u64(input)?;
     Ok(f64::from_bits(if bits & SIGN_MASK == 0 { !bits } else { bits & !SIGN_MASK }))
 }
 
-/// The smallest key greater than every key that starts with `prefix`; empty (unbounded) when there is none.
+/// Returns the smallest key greater than every key that starts with `prefix`, or an empty (unbounded) key if
+/// there is none.
 #[must_use]
 pub fn prefix_next(prefix: &[u8]) -> Bytes {
     let mut next = prefix.to_vec();

@@ -1,7 +1,11 @@
-//! The sorted files of backups: versions by ascending key and, of one key, the newest first; packed by zstd.
+//! The backup file format: zstd-compressed MVCC versions, sorted by ascending key and then newest first.
 //!
-//! A version: bytes in common with the key before it | length of the rest | rest | commit timestamp XOR the one before | 0 for a removal, else
-//! length of the value + 1 | value. Numbers are protobuf's varints.
+//! Each version is encoded as follows, with numbers as protobuf varints:
+//!
+//! ```text
+//! shared key prefix length | suffix length | suffix | commit_ts XOR previous commit_ts
+//! | value length + 1 (0 for a delete) | value
+//! ```
 
 use std::io::{Error, Result};
 
@@ -10,19 +14,19 @@ use prost::encoding::{decode_varint, encode_varint};
 
 use crate::ids::Timestamp;
 
-/// Packs about as fast as stores read.
+/// The zstd level, chosen to compress about as fast as a store reads.
 const LEVEL: i32 = 1;
 
-/// What a key became.
+/// A committed version of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Version {
     pub key: Bytes,
     pub commit_ts: Timestamp,
-    /// `None`: it was removed.
+    /// The value, or `None` for a delete.
     pub value: Option<Bytes>,
 }
 
-/// A file that is being made.
+/// Builds a backup file.
 #[derive(Default)]
 pub struct Writer {
     data: Vec<u8>,
@@ -31,7 +35,7 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// The next version.
+    /// Appends a version. Versions must be added in file order.
     pub fn add(&mut self, key: &[u8], commit_ts: Timestamp, value: Option<&[u8]>) {
         let common = self.key.iter().zip(key).take_while(|(a, b)| a == b).count();
         encode_varint(common as u64, &mut self.data);
@@ -43,21 +47,25 @@ impl Writer {
         key.clone_into(&mut self.key);
     }
 
-    /// The file; empty if it has no version.
+    /// Returns the compressed file, which is empty if no version was added.
     #[must_use]
     pub fn finish(self) -> Bytes {
         if self.data.is_empty() {
             return Bytes::new();
         }
-        zstd::bulk::compress(&self.data, LEVEL).expect("memory is packed into memory").into()
+        zstd::bulk::compress(&self.data, LEVEL).expect("in-memory compression cannot fail").into()
     }
 }
 
-/// All versions of a file.
+/// Decodes all versions of a file.
+///
+/// # Errors
+///
+/// Fails if the file cannot be decompressed or is truncated.
 pub fn read(file: &[u8]) -> Result<Vec<Version>> {
     fn take(data: &mut Bytes, len: u64) -> Result<Bytes> {
         let fits = len <= data.len() as u64;
-        fits.then(|| data.split_to(len as usize)).ok_or_else(|| Error::other("a version is cut short"))
+        fits.then(|| data.split_to(len as usize)).ok_or_else(|| Error::other("truncated version record"))
     }
     let mut data = if file.is_empty() { Bytes::new() } else { zstd::decode_all(file)?.into() };
     let (mut versions, mut key, mut ts) = (Vec::new(), Vec::new(), 0);

@@ -1,4 +1,4 @@
-//! Identifiers as types, and the cluster's timestamps.
+//! Typed identifiers and cluster timestamps.
 
 use std::fmt;
 use std::num::NonZeroU64;
@@ -19,7 +19,7 @@ macro_rules! id {
                 }
             }
 
-            /// The number on the wire.
+            /// Returns the raw id, as used on the wire.
             #[must_use]
             pub const fn get(self) -> u64 {
                 self.0.get()
@@ -92,10 +92,10 @@ macro_rules! entity_id {
     };
 }
 
-entity_id!(/** A region: one raft group over a range of keys. */ RegionId);
-entity_id!(/** A peer: one replica of a region. */ PeerId);
-entity_id!(/** A store: one process that holds peers. */ StoreId);
-id!(/** A cluster; every request may carry it, a wrong one is refused. */ ClusterId);
+entity_id!(/** Id of a region: one Raft group over a key range. */ RegionId);
+entity_id!(/** Id of a peer: one replica of a region. */ PeerId);
+entity_id!(/** Id of a store: a process that hosts peers. */ StoreId);
+id!(/** Id of a cluster. Requests that carry a different id are rejected. */ ClusterId);
 
 /// Adds to protobuf messages a typed getter named after each raw id field.
 macro_rules! id_getters {
@@ -130,52 +130,52 @@ id_getters! {
     pdpb::ReportMinResolvedTsRequest.store_id: StoreId,
 }
 
-/// Bits of a timestamp below the milliseconds.
+/// Number of bits in the logical part of a timestamp.
 pub const LOGICAL_BITS: u32 = 18;
 
-/// A timestamp of the placement driver: unix milliseconds `<< 18 | logical`.
+/// A timestamp allocated by PD: `unix_ms << 18 | logical`.
 #[derive(
     Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, serde::Serialize, serde::Deserialize,
 )]
 pub struct Timestamp(pub u64);
 
 impl Timestamp {
-    /// Before every timestamp that was ever given out.
+    /// A timestamp smaller than any allocated one.
     pub const ZERO: Timestamp = Timestamp(0);
-    /// Reads the newest committed version without asking for a timestamp.
+    /// The largest timestamp. Reading at it returns the latest committed version without a TSO request.
     pub const MAX: Timestamp = Timestamp(u64::MAX);
 
-    /// From milliseconds and the logical part.
+    /// Builds a timestamp from its physical and logical parts.
     #[must_use]
     pub const fn compose(physical_ms: u64, logical: u64) -> Self {
         Timestamp((physical_ms << LOGICAL_BITS) + logical)
     }
 
-    /// Unix milliseconds.
+    /// Returns the physical part, in Unix milliseconds.
     #[must_use]
     pub const fn physical_ms(self) -> u64 {
         self.0 >> LOGICAL_BITS
     }
 
-    /// The counter within the millisecond.
+    /// Returns the logical counter within the millisecond.
     #[must_use]
     pub const fn logical(self) -> u64 {
         self.0 & ((1 << LOGICAL_BITS) - 1)
     }
 
-    /// The next timestamp.
+    /// Returns the next timestamp.
     #[must_use]
     pub const fn next(self) -> Self {
         Timestamp(self.0 + 1)
     }
 
-    /// The timestamp before this one; zero stays zero.
+    /// Returns the previous timestamp, saturating at zero.
     #[must_use]
     pub const fn prev(self) -> Self {
         Timestamp(self.0.saturating_sub(1))
     }
 
-    /// Whether this is no timestamp at all.
+    /// Returns whether the timestamp is zero, which means unset.
     #[must_use]
     pub const fn is_zero(self) -> bool {
         self.0 == 0

@@ -1,10 +1,10 @@
-//! Forms of a key.
+//! Key encodings.
 //!
-//! | form | where | what |
+//! | form | used in | contents |
 //! |---|---|---|
-//! | request form | kvrpcpb | the client's key; API V2 puts a mode byte and a 3-byte keyspace id in front |
-//! | PD form = storage order | region bounds, pdpb | V1 raw: the key itself; all others: its memcomparable encoding |
-//! | data key | RocksDB | `z` and the PD form, so that local records (`0x01…`) never meet user data |
+//! | request form | kvrpcpb | the client's key; API V2 prepends a mode byte and a 3-byte keyspace id |
+//! | PD form (storage order) | region bounds, pdpb | the key itself for V1 raw keys, otherwise its memcomparable encoding |
+//! | data key | RocksDB | `z` followed by the PD form, which separates user data from local records (`0x01…`) |
 
 use bytes::Bytes;
 
@@ -19,17 +19,18 @@ pub const TXN_MODE_PREFIX: u8 = b'x';
 pub const KEYSPACE_ID_MAX: u32 = 0xFF_FFFF;
 /// First byte of every data key in RocksDB.
 pub const DATA_PREFIX: u8 = b'z';
-/// Just after every data key.
+/// Exclusive upper bound of all data keys.
 pub const DATA_END: &[u8] = b"{";
 
-/// The 4 bytes in front of every key of a keyspace: mode byte and big-endian 24-bit id.
+/// Returns the 4-byte prefix of a keyspace's keys: the mode byte and the big-endian 24-bit id.
 #[must_use]
 pub fn keyspace_prefix(mode: u8, keyspace_id: u32) -> [u8; 4] {
     let id = keyspace_id.to_be_bytes();
     [mode, id[1], id[2], id[3]]
 }
 
-/// Region bounds (PD form) that isolate the raw and transactional ranges of a keyspace, in key order.
+/// Returns the region boundaries, in PD form and key order, that isolate the raw and transactional ranges of
+/// a keyspace.
 #[must_use]
 pub fn keyspace_bounds(keyspace_id: u32) -> Vec<Bytes> {
     let bound = |mode, id| Bytes::from(codec::encoded_bytes(&keyspace_prefix(mode, id)));
@@ -41,7 +42,7 @@ pub fn keyspace_bounds(keyspace_id: u32) -> Vec<Bytes> {
     ]
 }
 
-/// The PD form of a raw request's key.
+/// Converts a raw request key to PD form.
 #[must_use]
 pub fn raw_pd_key(api: ApiVersion, key: &[u8]) -> Vec<u8> {
     match api {
@@ -50,13 +51,13 @@ pub fn raw_pd_key(api: ApiVersion, key: &[u8]) -> Vec<u8> {
     }
 }
 
-/// The PD form of a transactional request's key.
+/// Converts a transactional request key to PD form.
 #[must_use]
 pub fn txn_pd_key(key: &[u8]) -> Vec<u8> {
     codec::encoded_bytes(key)
 }
 
-/// The data key of a PD form key.
+/// Converts a key in PD form to a data key.
 #[must_use]
 pub fn data_key(pd_key: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(1 + pd_key.len());
@@ -65,13 +66,14 @@ pub fn data_key(pd_key: &[u8]) -> Vec<u8> {
     out
 }
 
-/// The data key of a region's end bound; an empty bound is the end of all data.
+/// Converts a region's end key to a data key. An empty end key maps to the end of all data.
 #[must_use]
 pub fn data_end_key(pd_end: &[u8]) -> Vec<u8> {
     if pd_end.is_empty() { DATA_END.to_vec() } else { data_key(pd_end) }
 }
 
-/// Whether `key` lies in `[start, end)`; an empty end is unbounded. All in one form.
+/// Returns whether `key` is in `[start, end)`, where an empty `end` is unbounded. All three must be in the
+/// same form.
 #[must_use]
 pub fn in_range(key: &[u8], start: &[u8], end: &[u8]) -> bool {
     key >= start && (end.is_empty() || key < end)

@@ -1,49 +1,51 @@
-//! Releases side by side: what is new in one is used only when the oldest member of a cluster has it.
+//! Release numbers and feature gating for rolling upgrades: a new feature is used only once the oldest
+//! process in the cluster supports it.
 
-/// Stores tell the version of TiKV whose interface they have, and their own release behind it: PD decides by the first what it asks of them.
+/// Prefix of a store's version string: the compatible TiKV version, followed by the Rutile release. TiKV's PD
+/// uses the TiKV version to decide which requests it sends.
 const STORE_PREFIX: &str = "8.5.0+rutile.";
 
-/// Major, minor, patch.
+/// A release number: major, minor and patch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Release(pub u32, pub u32, pub u32);
 
-/// Requests, plans, log entries and formats that not every member may know.
+/// A request, plan, log entry or format that older releases may not support.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Feature {
-    /// The plans of `copr.proto`.
+    /// Coprocessor plans as defined in `copr.proto`.
     Plans,
-    /// Table files beneath later writes, and scans for what has changed since a timestamp.
+    /// Ingestion of SST files below later writes, and scans for changes since a timestamp.
     Files,
-    /// Shared locks, also on a transaction's primary key.
+    /// Shared locks, including on a transaction's primary key.
     SharedLocks,
-    /// Files for backups.
+    /// Export of backup files.
     Export,
-    /// Samples of the keys in use.
+    /// Sampling of accessed keys.
     KeySamples,
-    /// Changes of members in the placement driver's log.
+    /// Membership changes in PD's Raft log.
     MemberChanges,
 }
 
 impl Release {
-    /// What is of another make has nothing of ours.
+    /// Placeholder for a non-Rutile process, such as TiKV, which supports none of the features.
     pub const FOREIGN: Release = Release(0, 0, 0);
-    /// It does not tell the cluster's release.
+    /// The first release, which does not report the cluster release.
     pub const FIRST: Release = Release(0, 1, 0);
 
-    /// Of this program.
+    /// Returns the release of this binary.
     #[must_use]
     pub fn own() -> Release {
-        Release::parse(env!("CARGO_PKG_VERSION")).expect("three numbers")
+        Release::parse(env!("CARGO_PKG_VERSION")).expect("the package version is major.minor.patch")
     }
 
-    /// `0.2.0` or `v0.2.0`.
+    /// Parses a version such as `0.2.0` or `v0.2.0`.
     #[must_use]
     pub fn parse(text: &str) -> Option<Release> {
         let mut numbers = text.trim_start_matches('v').split(['.', '-']).map(|number| number.parse().ok());
         Some(Release(numbers.next()??, numbers.next()??, numbers.next()??))
     }
 
-    /// Of a store that says this version.
+    /// Returns the release of a store from its version string.
     #[must_use]
     pub fn of_store(version: &str) -> Release {
         match version.strip_prefix(STORE_PREFIX) {
@@ -53,19 +55,19 @@ impl Release {
         .unwrap_or(Release::FOREIGN)
     }
 
-    /// What a store of this release says.
+    /// Returns the version string that a store of this release reports.
     #[must_use]
     pub fn store_version(self) -> String {
         format!("{STORE_PREFIX}{self}")
     }
 
-    /// The first release with the same features: patches have no new ones.
+    /// Returns the first release with the same features. Patch releases add none.
     #[must_use]
     pub fn series(self) -> Release {
         Release(self.0, self.1, 0)
     }
 
-    /// Whether it knows something.
+    /// Returns whether this release supports a feature.
     #[must_use]
     pub fn has(self, feature: Feature) -> bool {
         self >= match feature {

@@ -1,7 +1,7 @@
-//! Puts and gets from many clients at once, against a cluster of Rutile or of etcd: the load of `scripts/bench-raw.sh`.
+//! Concurrent put and get workload against a Rutile or etcd cluster, used by `scripts/bench-raw.sh`.
 //!
-//! Every client is a task that asks, waits for the answer and asks again. Keys are drawn from one set for all clients; gets only ask
-//! for keys that were put, and an answer without the value counts as an error. Gets are linearizable on both systems.
+//! Each client is a closed-loop task. All clients draw from the same key set. Gets request only keys that
+//! were written, and a missing value is an error. Gets are linearizable on both systems.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,9 +15,9 @@ use tonic::transport::{Channel, Endpoint};
 
 const USAGE: &str = "usage: raw-load rutile|etcd ADDRESS,… put|get CLIENTS SECONDS [KEYS [VALUE-BYTES]]
 
-Prints operations per second and the latencies that 50, 99 and 100 of 100 operations do not exceed, in ms.";
+Prints operations per second and the p50, p99 and maximum latencies in ms.";
 
-/// This key is there once every other one is.
+/// Marker key, written after all other keys.
 const FILLED: &[u8] = b"rload-filled";
 
 /// One of the two systems under load; cheap to clone.
@@ -28,7 +28,7 @@ enum Store {
 }
 
 impl Store {
-    /// Connections to the system at `addresses`: as many as its own clients hold.
+    /// Connects to the system, with as many connections as its own clients use.
     async fn connect(system: &str, addresses: &str) -> Result<Vec<Store>> {
         let addresses: Vec<String> = addresses.split(',').map(str::to_owned).collect();
         match system {
@@ -58,7 +58,7 @@ impl Store {
         Ok(())
     }
 
-    /// The length of the value of `key`, bytes.
+    /// Returns the length of the value of `key`, in bytes.
     async fn get(&mut self, key: Vec<u8>) -> Result<usize> {
         let length = match self {
             Store::Rutile(client) => client.get(&key).await?.map(|value| value.len()),
@@ -67,11 +67,11 @@ impl Store {
                 answer.into_inner().kvs.first().map(|pair| pair.value.len())
             }
         };
-        length.context("a key that was put is not there")
+        length.context("a key that was written is missing")
     }
 }
 
-/// What a run does.
+/// Parameters of a run.
 struct Load {
     put: bool,
     clients: usize,
@@ -147,7 +147,7 @@ async fn run(stores: Vec<Store>, load: Load) -> Result<()> {
     }
     let seconds = started.elapsed().as_secs_f64();
     micros.sort_unstable();
-    ensure!(!micros.is_empty(), "no operation ended");
+    ensure!(!micros.is_empty(), "no operation completed");
     let at = |share: f64| f64::from(micros[((micros.len() - 1) as f64 * share) as usize]) / 1000.0;
     println!("{:.0} {:.2} {:.2} {:.2}", micros.len() as f64 / seconds, at(0.5), at(0.99), at(1.0));
     Ok(())

@@ -1,4 +1,4 @@
-//! `rutile backup` and `rutile restore`: the statements, with their progress shown.
+//! `rutile backup` and `rutile restore`: run the BACKUP and RESTORE statements and show their progress.
 
 use std::io::IsTerminal;
 use std::time::Duration;
@@ -13,7 +13,11 @@ use crate::playground::Playground;
 use crate::remote::{Server, literal, quoted, secret_in};
 use crate::signals::StopSignals;
 
-/// `rutile backup`.
+/// Runs `rutile backup`.
+///
+/// # Errors
+///
+/// Fails if the server is unreachable, the statement fails or verification finds a mismatch.
 pub async fn back_up(args: &BackupArgs) -> Result<()> {
     match &args.command {
         Some(BackupCommand::Verify { place, transfer }) => return verify(place, transfer).await,
@@ -23,9 +27,9 @@ pub async fn back_up(args: &BackupArgs) -> Result<()> {
             say!(
                 "{}",
                 if conn.affected_rows() > 0 {
-                    "The continuous backup has ended."
+                    "The continuous backup was stopped."
                 } else {
-                    "No continuous backup goes there."
+                    "No continuous backup is running to this destination."
                 }
             );
             return Ok(());
@@ -46,7 +50,11 @@ pub async fn back_up(args: &BackupArgs) -> Result<()> {
     run(&Server::of(&args.server)?, &statement, "Backed up").await.map(drop)
 }
 
-/// `rutile restore`.
+/// Runs `rutile restore`.
+///
+/// # Errors
+///
+/// Fails if the server is unreachable or the statement fails.
 pub async fn restore(args: &RestoreArgs) -> Result<()> {
     let renamed = args.renamed.as_ref().map(|name| format!("AS {}", dotted(name))).unwrap_or_default();
     let as_of =
@@ -85,7 +93,8 @@ fn options(args: &TransferArgs) -> Result<String> {
     Ok(given.into_iter().flatten().collect::<Vec<_>>().join(" "))
 }
 
-/// Says what was done; answers whether there is a checksum of it.
+/// Runs the statement, showing its progress, and prints a summary. Returns whether the result includes a
+/// checksum.
 async fn run(server: &Server, statement: &str, verb: &str) -> Result<bool> {
     let (mut conn, mut watcher) = (server.connect("").await?, server.connect("").await?);
     conn.query_drop("SET time_zone = '+00:00', sql_mode = ''").await?;
@@ -118,13 +127,14 @@ async fn run(server: &Server, statement: &str, verb: &str) -> Result<bool> {
     Ok(checksum.is_some())
 }
 
-/// The last moment; and if a log leads there, also the last one of which the cluster has told checksums. RESTORE compares them.
+/// Verifies a backup by restoring its latest point into a temporary playground. If that point comes from the
+/// log and has no checksum, also restores the last snapshot that has one. RESTORE compares the checksums.
 async fn verify(place: &str, args: &TransferArgs) -> Result<()> {
     let mut signals = StopSignals::install()?;
     for until in ["", "WITHOUT LOG"] {
         let statement = format!("RESTORE {} FROM {} {until} {}", scope(args), literal(place), options(args)?);
         let mut config = PlaygroundConfig::disposable();
-        // Accounts come with the backup.
+        // The backup brings its own accounts.
         config.sql.skip_grant_tables = true;
         let playground = Playground::start(config).await?;
         let server = Server(
@@ -144,7 +154,7 @@ async fn verify(place: &str, args: &TransferArgs) -> Result<()> {
         }
     }
     say!(
-        "The backup is good: its checksums are those of the cluster, and all indexes agree with their rows."
+        "The backup is good: its checksums match the cluster's, and all indexes are consistent."
     );
     Ok(())
 }

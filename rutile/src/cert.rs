@@ -1,4 +1,4 @@
-//! `rutile cert`: an authority, and what it signs.
+//! `rutile cert`: creates a certificate authority (CA) and issues certificates.
 
 use std::fs::Permissions;
 use std::io::Write;
@@ -17,7 +17,7 @@ use crate::cli::{CertCommand, IssueArgs};
 use crate::error::{Error, Result};
 
 const AUTHORITY_KEY_FILE: &str = "ca.key";
-/// Certificates begin so much earlier: clocks differ.
+/// Certificates are backdated by this much to tolerate clock skew.
 const LEEWAY: Duration = Duration::from_secs(3600);
 const SECRET: u32 = 0o600;
 const PUBLIC: u32 = 0o644;
@@ -25,6 +25,10 @@ const PUBLIC: u32 = 0o644;
 type Made<T = ()> = std::result::Result<T, Box<dyn std::error::Error>>;
 
 /// Runs the command.
+///
+/// # Errors
+///
+/// Fails if the CA already exists or cannot be read, a host name is invalid, or a file cannot be written.
 pub fn run(command: &CertCommand) -> Result<()> {
     let made = match command {
         CertCommand::Ca { dir, days } => make_authority(dir, *days),
@@ -44,7 +48,8 @@ fn params(name: &str, hosts: &[String], days: u16) -> Made<CertificateParams> {
     Ok(params)
 }
 
-/// Its name follows from its key, so that two can be trusted side by side.
+/// Returns the CA's parameters. Its name is derived from its key, so that two CAs can be trusted at the same
+/// time.
 fn authority(key: &KeyPair, days: u16) -> Made<CertificateParams> {
     let mut params =
         params(&format!("Rutile authority {}", hex::encode(&key.public_key_raw()[1..5])), &[], days)?;
@@ -55,13 +60,13 @@ fn authority(key: &KeyPair, days: u16) -> Made<CertificateParams> {
 
 fn make_authority(dir: &Path, days: u16) -> Made {
     if dir.join(AUTHORITY_KEY_FILE).exists() {
-        return Err(format!("{} has an authority already; name another folder", dir.display()).into());
+        return Err(format!("{} already contains a CA; choose another directory", dir.display()).into());
     }
     let key = KeyPair::generate()?;
     write(dir, AUTHORITY_FILE, &authority(&key, days)?.self_signed(&key)?.pem(), PUBLIC)?;
     write(dir, AUTHORITY_KEY_FILE, &key.serialize_pem(), SECRET)?;
     say!(
-        "{}: an authority for {days} days. Whoever has its {AUTHORITY_KEY_FILE} has the cluster.",
+        "{}: created a CA valid for {days} days. Anyone with {AUTHORITY_KEY_FILE} has full access to the cluster.",
         dir.display()
     );
     Ok(())
@@ -74,12 +79,12 @@ fn issue(IssueArgs { dir, ca, days }: &IssueArgs, role: Role, hosts: &[String]) 
     };
     if let Some(bad) = hosts.iter().find(|host| !is_host(host)) {
         return Err(
-            format!("\"{bad}\" is no host: give names and addresses one by one, without ports").into()
+            format!("\"{bad}\" is not a valid host: list names and addresses separately, without ports").into()
         );
     }
     let read = |name| {
         std::fs::read_to_string(ca.join(name)).map_err(|error| {
-            format!("{}: {error}; make it with `rutile cert ca`, or correct --ca", ca.join(name).display())
+            format!("{}: {error}; create it with `rutile cert ca`, or correct --ca", ca.join(name).display())
         })
     };
     let (trusted, signer) = (read(AUTHORITY_FILE)?, KeyPair::from_pem(&read(AUTHORITY_KEY_FILE)?)?);
@@ -95,14 +100,14 @@ fn issue(IssueArgs { dir, ca, days }: &IssueArgs, role: Role, hosts: &[String]) 
     write(dir, KEY_FILE, &key.serialize_pem(), SECRET)?;
     write(dir, CERTIFICATE_FILE, &certificate.pem(), PUBLIC)?;
     say!("{}: a {} certificate for {days} days.", dir.display(), role.unit());
-    // Such as of an authority that was not made here, or has ended.
+    // Warn if the result is unusable, for example because the CA has expired or was not created by this tool.
     if let Err(error) = tls::install(dir) {
         eprintln!("rutile: warning: {error}");
     }
     Ok(())
 }
 
-/// In one step: a running process may look at any time.
+/// Writes a file atomically, because a running process may reload it at any time.
 fn write(dir: &Path, name: &str, text: &str, mode: u32) -> Made {
     let written = || {
         std::fs::create_dir_all(dir)?;

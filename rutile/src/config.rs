@@ -1,4 +1,4 @@
-//! Configuration of every process: TOML files, flags over them, strict about unknown keys.
+//! Configuration loading for every process. Flags override TOML files, and unknown keys are rejected.
 
 use std::path::{Path, PathBuf};
 
@@ -9,36 +9,36 @@ use crate::cli::{CommonArgs, KvArgs, PdArgs, PlaygroundArgs, SqlArgs};
 use crate::error::{Error, Result};
 use crate::ports;
 
-/// Stores in one playground.
+/// Maximum number of stores in one playground.
 const STORES_MAX: usize = 64;
 
 /// The playground's configuration.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub struct PlaygroundConfig {
-    /// Where the data is kept.
+    /// Data directory.
     pub data_dir: PathBuf,
-    /// How many stores.
+    /// Number of stores.
     pub stores: usize,
     /// Address to listen on.
     pub host: String,
-    /// MySQL protocol.
+    /// Port for the MySQL protocol.
     pub sql_port: u16,
-    /// HTTP status.
+    /// Port for the console and HTTP status.
     pub status_port: u16,
-    /// Placement driver.
+    /// Port for PD.
     pub pd_port: u16,
-    /// First store.
+    /// Port of the first store.
     pub kv_port: u16,
     /// Keep the data in a temporary directory.
     pub ephemeral: bool,
-    /// How much is logged.
+    /// Log level or filter.
     pub log_level: String,
-    /// Of the placement driver; addresses and directory are set by the playground.
+    /// PD configuration. The playground sets its addresses and directory.
     pub pd: rutile_pd::Config,
-    /// Of every store; addresses and directory are set by the playground.
+    /// Configuration of every store. The playground sets the addresses and directories.
     pub kv: rutile_kv::Config,
-    /// Of the SQL server; addresses are set by the playground.
+    /// SQL server configuration. The playground sets its addresses.
     pub sql: rutile_sql::config::Config,
 }
 
@@ -62,13 +62,17 @@ impl Default for PlaygroundConfig {
 }
 
 impl PlaygroundConfig {
-    /// On free ports, with its data in a temporary folder.
+    /// Returns a configuration that uses free ports and a temporary data directory.
     #[must_use]
     pub fn disposable() -> Self {
         Self { ephemeral: true, sql_port: 0, status_port: 0, pd_port: 0, kv_port: 0, ..Self::default() }
     }
 
-    /// From a file and flags.
+    /// Loads the configuration from a file and flags.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `Config` if the file cannot be read or parsed, or a value is invalid.
     pub fn load(args: &PlaygroundArgs) -> Result<Self> {
         let mut config: PlaygroundConfig = read(args.common.config.as_deref())?;
         set(&mut config.data_dir, &args.data_dir);
@@ -106,7 +110,7 @@ impl PlaygroundConfig {
                 fixed[..at].contains(port) || (self.kv_port != 0 && stores.contains(&u32::from(*port)));
             if *port != 0 && twice {
                 return Err(Error::Config(format!(
-                    "port {port} is given to two services; choose another for one"
+                    "port {port} is assigned to two services; change one of them"
                 )));
             }
         }
@@ -114,7 +118,11 @@ impl PlaygroundConfig {
     }
 }
 
-/// The placement driver's configuration from a file and flags.
+/// Loads the PD configuration from a file and flags.
+///
+/// # Errors
+///
+/// Fails if the file cannot be read or parsed, or a value is invalid.
 pub fn load_pd(args: &PdArgs) -> Result<rutile_pd::Config> {
     let mut config: rutile_pd::Config = read(args.common.config.as_deref())?;
     set(&mut config.name, &args.name);
@@ -128,7 +136,11 @@ pub fn load_pd(args: &PdArgs) -> Result<rutile_pd::Config> {
     Ok(config)
 }
 
-/// A store's configuration from a file and flags.
+/// Loads a store's configuration from a file and flags.
+///
+/// # Errors
+///
+/// Fails with `Config` if the file cannot be read or parsed, or a value is invalid.
 pub fn load_kv(args: &KvArgs) -> Result<rutile_kv::Config> {
     let mut config: rutile_kv::Config = read(args.common.config.as_deref())?;
     set(&mut config.data_dir, &args.data_dir);
@@ -137,7 +149,7 @@ pub fn load_kv(args: &KvArgs) -> Result<rutile_kv::Config> {
     set(&mut config.status_addr, &args.status_addr);
     for label in &args.labels {
         let Some((key, value)) = label.split_once('=') else {
-            return Err(Error::Config(format!("--labels must read key=value, not \"{label}\"")));
+            return Err(Error::Config(format!("--labels must have the form key=value, not \"{label}\"")));
         };
         config.labels.insert(key.trim().into(), value.trim().into());
     }
@@ -145,7 +157,11 @@ pub fn load_kv(args: &KvArgs) -> Result<rutile_kv::Config> {
     Ok(config)
 }
 
-/// A SQL server's configuration from a file and flags.
+/// Loads a SQL server's configuration from a file and flags.
+///
+/// # Errors
+///
+/// Fails with `Config` if the file cannot be read or parsed, or a value is invalid.
 pub fn load_sql(args: &SqlArgs) -> Result<rutile_sql::config::Config> {
     let mut config: rutile_sql::config::Config = read(args.common.config.as_deref())?;
     for (field, flag, name) in [
@@ -161,7 +177,11 @@ pub fn load_sql(args: &SqlArgs) -> Result<rutile_sql::config::Config> {
     Ok(config)
 }
 
-/// Reads a TOML file; no file gives the defaults.
+/// Reads a TOML file. Returns the defaults if there is no path.
+///
+/// # Errors
+///
+/// Fails with `Config` if the file cannot be read, is not valid TOML or has an unknown key.
 pub fn read<T: DeserializeOwned + Default>(path: Option<&Path>) -> Result<T> {
     let Some(path) = path else { return Ok(T::default()) };
     let fail = |reason: String| Error::Config(format!("configuration file {}: {reason}", path.display()));
@@ -173,14 +193,18 @@ pub fn read<T: DeserializeOwned + Default>(path: Option<&Path>) -> Result<T> {
     })
 }
 
-/// Prints a configuration with all its defaults, as a file that can be read back.
+/// Prints a configuration, including defaults, as TOML that can be read back.
+///
+/// # Errors
+///
+/// Fails with `Config` if it cannot be serialized.
 pub fn print<T: Serialize>(config: &T) -> Result<()> {
     let text = toml::to_string(config).map_err(|e| Error::Config(e.to_string()))?;
     print!("{text}");
     Ok(())
 }
 
-/// The log level of a process that is not the playground.
+/// Returns the log level for any process other than the playground.
 #[must_use]
 pub fn log_level(common: &CommonArgs) -> &str {
     common.log_level.as_deref().unwrap_or("info")

@@ -1,4 +1,4 @@
-//! `rutile doctor`.
+//! `rutile doctor`: runs the cluster health checks and prints the findings.
 
 use rutile_client::Client;
 use rutile_console::findings::{self, Level, TOPICS};
@@ -7,7 +7,11 @@ use rutile_console::survey::Survey;
 use crate::cli::ClusterArgs;
 use crate::error::{Error, Result};
 
-/// Fails if there is a problem; warnings are only told.
+/// Runs the checks. Warnings are printed but do not cause a failure.
+///
+/// # Errors
+///
+/// Fails if PD is unreachable or any check finds a problem.
 pub async fn run(args: &ClusterArgs) -> Result<()> {
     crate::security::of_operator(args)?;
     let client = Client::connect(&args.pd)
@@ -16,7 +20,7 @@ pub async fn run(args: &ClusterArgs) -> Result<()> {
     let survey = Survey::take(&client).await;
     let found = findings::of(&survey);
     say!(
-        "cluster {}, release {}, {} processes asked",
+        "cluster {}, release {}, {} processes checked",
         client.cluster_id(),
         survey.map.cluster.release.as_deref().unwrap_or("unknown"),
         survey.processes.len()
@@ -25,7 +29,7 @@ pub async fn run(args: &ClusterArgs) -> Result<()> {
         let mut of_topic = found.iter().filter(|finding| finding.topic == topic).peekable();
         match (of_topic.peek(), topic) {
             (None, _) if survey.no_driver.is_some() => {}
-            (None, "backups") if survey.logs.is_empty() => say!("-        backups: no continuous one runs"),
+            (None, "backups") if survey.logs.is_empty() => say!("-        backups: no continuous backup is running"),
             (None, _) => say!("ok       {topic}"),
             (Some(_), _) => {}
         }
@@ -35,7 +39,7 @@ pub async fn run(args: &ClusterArgs) -> Result<()> {
         }
     }
     match found.iter().any(|finding| finding.level == Level::Problem) {
-        true => Err(Error::Ctl("the cluster needs help".to_owned())),
+        true => Err(Error::Ctl("the cluster is unhealthy".to_owned())),
         false => Ok(()),
     }
 }

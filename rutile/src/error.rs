@@ -1,19 +1,19 @@
-//! Why a process does not start: one line that says what is wrong and what to do.
+//! Errors of the `rutile` command. Each is a single line that says what is wrong and what to do.
 
-/// The result of starting something.
+/// Result type of the `rutile` command.
 pub type Result<T> = std::result::Result<T, Error>;
 
-/// What the user is told; exit code 1.
+/// An error that is reported to the user with exit code 1.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// Somebody listens there already.
+    /// The port is already in use.
     #[error(
-        "port {address} ({what}) is already in use; stop what listens there or choose another with {flag}"
+        "port {address} ({what}) is already in use; stop the process that uses it or choose another with {flag}"
     )]
     PortTaken {
         /// `host:port`.
         address: String,
-        /// Which of our ports.
+        /// The service that the port is for.
         what: &'static str,
         /// The flag that changes it.
         flag: &'static str,
@@ -23,9 +23,9 @@ pub enum Error {
     Address {
         /// `host:port`.
         address: String,
-        /// Which of our ports.
+        /// The service that the port is for.
         what: &'static str,
-        /// What the system said.
+        /// The operating system's error message.
         reason: String,
         /// The flag that changes it.
         flag: &'static str,
@@ -35,46 +35,46 @@ pub enum Error {
     DataDir {
         /// The directory.
         path: String,
-        /// Why.
+        /// The reason why it cannot be used.
         reason: String,
     },
-    /// A configuration file or flag is wrong.
+    /// A configuration file or flag is invalid.
     #[error("{0}")]
     Config(String),
-    /// No placement driver answers.
+    /// PD is unreachable.
     #[error(
-        "no placement driver answers at {endpoints}: {reason}; start one with `rutile pd`, or correct --pd or --certs"
+        "cannot reach the placement driver at {endpoints}: {reason}; start one with `rutile pd`, or correct --pd or --certs"
     )]
     PdMissing {
-        /// What was tried.
+        /// The endpoints that were tried.
         endpoints: String,
         /// The last failure.
         reason: String,
     },
-    /// The placement driver does not start.
+    /// PD failed to start.
     #[error("placement driver: {0}")]
     Pd(#[from] rutile_pd::Error),
-    /// The store does not start.
+    /// The store failed to start or had to stop.
     #[error("store: {0}")]
     Kv(String),
-    /// The SQL server does not start.
+    /// The SQL server failed to start.
     #[error("SQL server: {0}")]
     Sql(String),
     /// A command of one of the tools failed.
     #[error("{0}")]
     Ctl(String),
-    /// `rutile import` cannot go on.
+    /// `rutile import` failed.
     #[error("{0}")]
     Import(String),
-    /// The connection to a SQL server is lost, or cannot be made.
+    /// The connection to a SQL server was lost or could not be established.
     #[error("{0}")]
     Connection(String),
-    /// The system refused something basic.
+    /// A basic operating system call failed.
     #[error("{0}")]
     System(String),
 }
 
-/// One line: whatever a cause said over several is joined.
+/// Formats an error as a single line, joining multi-line causes.
 #[must_use]
 pub fn one_line(error: &Error) -> String {
     error.to_string().lines().map(str::trim).filter(|line| !line.is_empty()).collect::<Vec<_>>().join(" ")

@@ -1,10 +1,11 @@
-//! The end of the process.
+//! Immediate process exit.
 #![allow(unsafe_code)]
 
 use std::io::Write;
 
-/// Ends the process without running the destructors of the C++ library below: a thread that still lets go of a database
-/// (a client's long scan) would find their locks destroyed and abort. What has to be on disk is there by now.
+/// Exits without running the static destructors of the C++ storage library. A thread that is still releasing
+/// a database, such as a client's long scan, would find its locks destroyed and abort. All data must already
+/// be durable.
 pub fn now(code: u8) -> ! {
     let _ = std::io::stdout().flush();
     let _ = std::io::stderr().flush();

@@ -1,4 +1,5 @@
-//! The one binary: playground, pd, kv, sql, and the tools around them. As a library: a playground in the process of a test.
+//! The `rutile` binary: the playground, the `pd`, `kv` and `sql` servers, and the operator tools. As a
+//! library, it runs a playground inside a test process.
 
 #[macro_use]
 mod output;

@@ -1,4 +1,4 @@
-//! The placement driver as a store in the same process sees it: direct calls, no socket, no serialization.
+//! In-process PD client for stores. It calls the service directly, without sockets or serialization.
 
 use std::sync::Arc;
 
@@ -13,11 +13,11 @@ use rutile_proto::{metapb, pdpb};
 use tokio::sync::mpsc;
 use tonic::Status;
 
-/// Calls a placement driver in this process.
+/// A PD client that calls a placement driver in the same process.
 pub struct LocalPd(Arc<PdService>);
 
 impl LocalPd {
-    /// Over its service.
+    /// Creates a client for this service.
     #[must_use]
     pub fn new(service: Arc<PdService>) -> Self {
         LocalPd(service)
@@ -28,7 +28,8 @@ impl LocalPd {
     }
 }
 
-/// A timestamp's, region's or store's absence is an answer; an error in the header is not.
+/// Converts an error in the response header to an `Error`. A missing timestamp, region or store is not an
+/// error here.
 fn check(header: Option<pdpb::ResponseHeader>) -> Result<()> {
     match header.and_then(|header| header.error) {
         None => Ok(()),

@@ -1,5 +1,5 @@
-//! The client's transport within one process: direct calls of the placement driver and of the stores, without sockets,
-//! serialization or another thread.
+//! In-process transport for the KV client. It calls PD and the stores directly, without sockets,
+//! serialization or a thread switch.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use rutile_proto::import_sstpb::{IngestResponse, MultiIngestRequest, SstMeta, Wr
 use rutile_proto::kvrpcpb::{CommandPri, GetRequest, GetResponse};
 use rutile_proto::{coprocessor, kvrpcpb, pdpb};
 
-/// Calls a placement driver and stores of this process.
+/// A transport that calls a placement driver and stores in the same process.
 pub struct LocalTransport {
     cluster_id: ClusterId,
     pd: Arc<PdService>,
@@ -22,7 +22,7 @@ pub struct LocalTransport {
 }
 
 impl LocalTransport {
-    /// Over these services; `None` if the placement driver has no cluster id yet.
+    /// Creates a transport for these services. Returns `None` if PD has no cluster id yet.
     pub fn new(pd: Arc<PdService>, stores: impl IntoIterator<Item = (StoreId, Service)>) -> Option<Self> {
         let cluster_id = ClusterId::new(pd.cluster_id())?;
         Some(LocalTransport { cluster_id, pd, stores: stores.into_iter().collect() })
@@ -54,7 +54,8 @@ macro_rules! dispatch_store {
             match request {
                 $(StoreRequest::$variant(request) => {
                     let request: $request = request;
-                    // Each by itself: or every request would make and move the largest future of all.
+                    // Box each call separately. Otherwise every request would build and move a future as
+                    // large as the largest one.
                     let response: $response = Box::pin(service.$method(request)).await;
                     StoreResponse::$variant(response)
                 })*
@@ -86,7 +87,7 @@ impl Transport for LocalTransport {
     }
 
     fn try_get(&self, store: StoreId, request: &GetRequest) -> Option<GetResponse> {
-        // With a valid lease and no lock in the way the store answers at the first poll.
+        // With a valid leader lease and no conflicting lock, the future is ready on the first poll.
         self.stores.get(&store)?.kv_get(request.clone()).now_or_never()
     }
 

@@ -1,14 +1,19 @@
-//! Logs go to stderr, structured; how much is said is a setting.
+//! Structured logging to stderr.
 
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::format::FmtSpan;
 
 use crate::error::{Error, Result};
 
-/// Installs the log. `level` is a level or a filter such as `info,rutile_kv=debug`; `RUTILE_LOG` overrides it.
+/// Initializes logging. `level` is a level or a filter such as `info,rutile_kv=debug`. `RUTILE_LOG` overrides
+/// it.
+///
+/// # Errors
+///
+/// Fails with `Config` if the filter is invalid.
 pub fn init(level: &str) -> Result<()> {
     let text = std::env::var("RUTILE_LOG").unwrap_or_else(|_| level.to_string());
-    // A plain level: what a library repairs or retries by itself is no news.
+    // With a plain level, silence raft-engine's messages about what it repairs or retries on its own.
     let text = if text.contains([',', '=']) { text } else { format!("{text},raft_engine=error") };
     let filter = EnvFilter::try_new(&text)
         .map_err(|e| Error::Config(format!("log level \"{text}\" is not valid: {e}")))?;
@@ -18,7 +23,7 @@ pub fn init(level: &str) -> Result<()> {
         .with_ansi(false)
         .with_span_events(FmtSpan::NONE)
         .try_init();
-    // A log that is there already belongs to a test: leave it.
+    // A subscriber that is already installed belongs to a test, so keep it.
     drop(result);
     Ok(())
 }

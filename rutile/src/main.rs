@@ -9,7 +9,7 @@ use rutile::{backup, cert, ctl, doctor, error, exit, import, memory, processes, 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Stack of the worker threads: deep expressions recurse.
+/// Stack size of the worker threads. Deeply nested expressions recurse.
 const STACK_SIZE_BYTES: usize = 8 << 20;
 
 fn main() -> ExitCode {
@@ -43,7 +43,7 @@ fn main() -> ExitCode {
             Some(Command::Recover(args)) => recover::run(&args).await,
         }
     });
-    // Whatever still runs (a client's query) does not keep the process.
+    // Do not wait for remaining tasks, such as a client's query.
     runtime.shutdown_background();
     if let Err(failure) = &result {
         eprintln!("rutile: {}", error::one_line(failure));

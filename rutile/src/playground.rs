@@ -1,7 +1,7 @@
-//! A whole database in one process: placement driver, stores and SQL server, joined by direct calls.
+//! The playground: PD, stores and a SQL server in one process, connected by direct calls.
 //!
-//! Start: claim all ports, then placement driver, stores, SQL server; a port accepts connections once what is behind
-//! it is ready. Stop: the opposite order.
+//! Startup binds all ports first, and then starts PD, the stores and the SQL server. A port accepts
+//! connections only once its service is ready. Shutdown runs in the opposite order.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -37,7 +37,11 @@ pub struct SqlServer {
 }
 
 impl SqlServer {
-    /// On its two ports.
+    /// Starts the SQL server on `port` and the console on `status`.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `Sql` if the SQL server cannot start.
     pub async fn start(
         config: rutile_sql::config::Config,
         client: Client,
@@ -54,7 +58,8 @@ impl SqlServer {
         Ok(SqlServer { sql, console_url, console })
     }
 
-    /// The console's last seconds of history are waited for, unless the cluster has gone before.
+    /// Stops the server. Waits up to two seconds for the console to record its last sample, in case the
+    /// cluster is already down.
     pub async fn shutdown(mut self) {
         let _ = tokio::join!(
             self.sql.shutdown(),
@@ -64,7 +69,7 @@ impl SqlServer {
     }
 }
 
-/// Where a playground listens.
+/// The addresses that a playground listens on.
 #[derive(Clone, Debug)]
 pub struct Addresses {
     /// MySQL protocol.
@@ -77,7 +82,7 @@ pub struct Addresses {
     pub kv: Vec<SocketAddr>,
 }
 
-/// Ports that are ours but do not accept connections yet.
+/// Ports that are bound but do not accept connections yet.
 struct Ports {
     sql: Port,
     status: Port,
@@ -108,7 +113,11 @@ impl Ports {
 }
 
 impl Playground {
-    /// Starts everything; ready when this returns.
+    /// Starts all components and returns once they are ready.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a port or the data directory is unavailable, or a component fails to start.
     pub async fn start(config: PlaygroundConfig) -> Result<Self> {
         let (data_dir, temporary) = data_dir(&config)?;
         let stores = config.stores.max(stores_on_disk(&data_dir));
@@ -143,31 +152,31 @@ impl Playground {
         Ok(Playground { pd, stores, sql, client, addresses, data_dir, _temporary: temporary })
     }
 
-    /// Ends when a store has failed and everything must be stopped; says why.
+    /// Resolves with the reason when a store has failed and the playground must be stopped.
     pub async fn failed(&self) -> String {
         let (reason, ..) = select_all(self.stores.iter().map(|store| Box::pin(store.failed()))).await;
         reason
     }
 
-    /// A client of its key-value store, by direct calls.
+    /// Returns an in-process client of the KV store.
     #[must_use]
     pub fn client(&self) -> Client {
         self.client.clone()
     }
 
-    /// Where it listens.
+    /// Returns the listening addresses.
     #[must_use]
     pub fn addresses(&self) -> &Addresses {
         &self.addresses
     }
 
-    /// Where the data is.
+    /// Returns the data directory.
     #[must_use]
     pub fn data_dir(&self) -> &Path {
         &self.data_dir
     }
 
-    /// What to type to use it.
+    /// Returns the startup banner with connection instructions.
     #[must_use]
     pub fn greeting(&self) -> String {
         let Addresses { sql, pd, kv, .. } = &self.addresses;
@@ -187,7 +196,7 @@ impl Playground {
         )
     }
 
-    /// Stops everything and writes what is known.
+    /// Shuts down all components gracefully.
     pub async fn shutdown(self) {
         self.sql.shutdown().await;
         join_all(self.stores.iter().map(Node::shutdown)).await;
@@ -195,13 +204,13 @@ impl Playground {
     }
 }
 
-/// How a made-up password is told, once.
+/// Formats the one-time notice of a generated root password.
 #[must_use]
 pub fn told(password: &str) -> String {
-    format!("  Password of root, which is not shown again: {password}")
+    format!("  Root password (shown only once): {password}")
 }
 
-/// Starts the stores one after the other: the first one of an empty cluster bootstraps it.
+/// Starts the stores sequentially. The first store of an empty cluster bootstraps it.
 async fn start_stores(
     config: &PlaygroundConfig,
     data_dir: &Path,
@@ -225,7 +234,7 @@ async fn start_stores(
     Ok(stores)
 }
 
-/// A client that calls placement driver and stores of this process directly.
+/// Creates a client that calls this process's PD and stores directly.
 fn local_client(pd: &rutile_pd::Server, stores: &[Node]) -> Result<Client> {
     let services = stores.iter().filter_map(|store| Some((store.store_id().if_set()?, store.service())));
     let transport = LocalTransport::new(pd.service(), services);
@@ -233,17 +242,17 @@ fn local_client(pd: &rutile_pd::Server, stores: &[Node]) -> Result<Client> {
     Ok(Client::new(Arc::new(transport)))
 }
 
-/// What the user is told when a store does not start.
+/// Converts a store's startup error to a user-facing error.
 pub fn store_error(error: &node::Error) -> Error {
     match error {
         node::Error::Engine(rutile_kv::engine::Error::Locked { dir }) => {
-            unusable(dir, "another rutile process uses it")
+            unusable(dir, "another rutile process is using it")
         }
         other => Error::Kv(other.to_string()),
     }
 }
 
-/// The data directory, made if it is missing.
+/// Returns the data directory, creating it if necessary.
 fn data_dir(config: &PlaygroundConfig) -> Result<(PathBuf, Option<tempfile::TempDir>)> {
     if config.ephemeral {
         let temporary = tempfile::Builder::new().prefix("rutile-").tempdir();
@@ -254,7 +263,11 @@ fn data_dir(config: &PlaygroundConfig) -> Result<(PathBuf, Option<tempfile::Temp
     Ok((config.data_dir.clone(), None))
 }
 
-/// Makes a data directory if it is missing, and makes sure that we can write to it.
+/// Creates a data directory if necessary, and checks that it is writable.
+///
+/// # Errors
+///
+/// Fails with `DataDir` if it cannot be created or written.
 pub fn prepare_dir(dir: &Path) -> Result<()> {
     std::fs::create_dir_all(dir).map_err(|e| unusable(dir, &e.to_string()))?;
     let probe = dir.join(format!(".probe-{}", std::process::id()));
@@ -268,28 +281,28 @@ fn unusable(dir: &Path, reason: &str) -> Error {
 
 fn pd_error(error: rutile_pd::Error, data_dir: &Path) -> Error {
     match error {
-        rutile_pd::Error::Locked { .. } => unusable(data_dir, "another rutile process uses it"),
+        rutile_pd::Error::Locked { .. } => unusable(data_dir, "another rutile process is using it"),
         other => Error::Pd(other),
     }
 }
 
-/// Stores that an earlier playground left here: all of them are needed again.
+/// Returns the number of stores left by an earlier playground. All of them must be started again.
 fn stores_on_disk(data_dir: &Path) -> usize {
     (1..).take_while(|i| store_dir(data_dir, *i).is_dir()).count()
 }
 
-/// Where store `i` (from 1) keeps its data.
+/// Returns the data directory of store `i`, counted from 1.
 fn store_dir(data_dir: &Path, i: usize) -> PathBuf {
     data_dir.join(format!("kv-{i}"))
 }
 
-/// `host:port`.
+/// Formats `host:port`, with brackets around an IPv6 host.
 #[must_use]
 pub fn join(host: &str, port: u16) -> String {
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
-/// What to dial to reach an address that is listened on: "any address" is not one.
+/// Returns the address to dial for a listening address, replacing a wildcard with loopback.
 fn reachable(address: SocketAddr) -> SocketAddr {
     let mut address = address;
     if address.ip().is_unspecified() {

@@ -1,4 +1,4 @@
-//! Ports: claimed before anything is started, so that a taken one is told at once.
+//! Port reservation. Ports are bound before anything starts, so that a conflict is reported immediately.
 
 use std::net::{SocketAddr, ToSocketAddrs};
 
@@ -6,10 +6,10 @@ use tokio::net::{TcpListener, TcpSocket};
 
 use crate::error::{Error, Result};
 
-/// Connections that may wait to be accepted.
+/// Maximum number of connections waiting to be accepted.
 const BACKLOG: u32 = 1024;
 
-/// A port that is ours but does not accept connections yet.
+/// A port that is bound but does not accept connections yet.
 pub struct Port {
     socket: TcpSocket,
     address: String,
@@ -18,7 +18,11 @@ pub struct Port {
 }
 
 impl Port {
-    /// Claims `host:port`. `what` and `flag` are for the user if it is taken.
+    /// Binds `host:port`. `what` and `flag` name the service and its flag in error messages.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `PortTaken` if the port is in use, or with `Address` if it cannot be resolved or bound.
     pub fn claim(address: &str, what: &'static str, flag: &'static str) -> Result<Self> {
         let fail = |reason: String| Error::Address { address: address.into(), what, reason, flag };
         let resolved = resolve(address).map_err(&fail)?;
@@ -32,12 +36,20 @@ impl Port {
         Ok(port)
     }
 
-    /// The address in use; tells the port when 0 was asked for.
+    /// Returns the bound address, including the port that was assigned for port 0.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `Address` if the socket cannot be queried.
     pub fn local_addr(&self) -> Result<SocketAddr> {
         self.socket.local_addr().map_err(|e| self.refused(&e))
     }
 
-    /// Accepts connections from now on.
+    /// Starts accepting connections.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `PortTaken` or `Address` if the socket cannot listen.
     pub fn listen(self) -> Result<TcpListener> {
         let Port { socket, address, what, flag } = self;
         socket.listen(BACKLOG).map_err(|error| refused(&error, &address, what, flag))
@@ -48,7 +60,11 @@ impl Port {
     }
 }
 
-/// The first address of `host:port`.
+/// Resolves `host:port` to its first address.
+///
+/// # Errors
+///
+/// Returns a message if the name cannot be resolved.
 pub fn resolve(address: &str) -> std::result::Result<SocketAddr, String> {
     let mut found = address.to_socket_addrs().map_err(|e| e.to_string())?;
     found.next().ok_or_else(|| "the name has no address".into())

@@ -1,4 +1,5 @@
-//! The long-running commands: start, say so, wait for a signal, stop.
+//! The long-running commands. Each starts its server, reports that it is ready, waits for a signal and shuts
+//! down.
 
 use std::sync::Arc;
 
@@ -16,7 +17,11 @@ use crate::ports::Port;
 use crate::signals::StopSignals;
 use crate::{security, waiting};
 
-/// `rutile [playground]`.
+/// Runs `rutile [playground]`.
+///
+/// # Errors
+///
+/// Fails if the configuration is invalid, startup fails or a store fails.
 pub async fn playground(args: &PlaygroundArgs) -> Result<()> {
     let config = PlaygroundConfig::load(args)?;
     if args.common.print_config {
@@ -35,7 +40,11 @@ pub async fn playground(args: &PlaygroundArgs) -> Result<()> {
     failure.map_or(Ok(()), |reason| Err(Error::Kv(reason)))
 }
 
-/// `rutile pd`.
+/// Runs `rutile pd`.
+///
+/// # Errors
+///
+/// Fails if the configuration is invalid or startup fails.
 pub async fn pd(args: &PdArgs) -> Result<()> {
     let config = config::load_pd(args)?;
     if args.common.print_config {
@@ -64,7 +73,11 @@ pub async fn pd(args: &PdArgs) -> Result<()> {
     Ok(())
 }
 
-/// `rutile kv`.
+/// Runs `rutile kv`.
+///
+/// # Errors
+///
+/// Fails if the configuration is invalid, startup fails or the store fails.
 pub async fn kv(args: &KvArgs) -> Result<()> {
     let config = config::load_kv(args)?;
     if args.common.print_config {
@@ -107,7 +120,7 @@ pub async fn kv(args: &KvArgs) -> Result<()> {
     failure.map_or(Ok(()), |reason| Err(Error::Kv(reason)))
 }
 
-/// What a process without a placement driver waits for.
+/// Describes the placement driver that a process is waiting for.
 fn driver_at(endpoints: &[String]) -> String {
     format!(
         "a placement driver at {}: start one with `rutile pd`, or correct --pd or --certs",
@@ -123,7 +136,11 @@ fn listener(listener: std::net::TcpListener) -> Result<TcpListener> {
     TcpListener::from_std(listener).map_err(|error| Error::System(format!("HTTP status: {error}")))
 }
 
-/// `rutile sql`.
+/// Runs `rutile sql`.
+///
+/// # Errors
+///
+/// Fails if the configuration is invalid or startup fails.
 pub async fn sql(args: &SqlArgs) -> Result<()> {
     let config = config::load_sql(args)?;
     if args.common.print_config {
@@ -139,7 +156,7 @@ pub async fn sql(args: &SqlArgs) -> Result<()> {
     let connect = async || Client::connect(&endpoints).await;
     let found = waiting::until(&driver_at(&endpoints), Some(&status), &mut signals, connect).await?;
     let Some(client) = found else { return Ok(()) };
-    // Any key will do: it is answered once the first store has made the first region.
+    // Any read succeeds once the first store has bootstrapped the first region.
     let read = async || client.snapshot(Timestamp::MAX).get(b"m").await;
     let store = "the first store: start one with `rutile kv`";
     if waiting::until(store, Some(&status), &mut signals, read).await?.is_none() {
@@ -155,7 +172,7 @@ pub async fn sql(args: &SqlArgs) -> Result<()> {
     Ok(())
 }
 
-/// Placement drivers to dial when none are given.
+/// Returns the given PD endpoints, or the default if there are none.
 #[must_use]
 pub fn endpoints(given: &[String]) -> Vec<String> {
     if given.is_empty() { vec!["127.0.0.1:2379".into()] } else { given.to_vec() }

@@ -1,11 +1,16 @@
-//! `rutile recover`.
+//! `rutile recover`: unsafe recovery after a majority of PD members or replicas is permanently lost.
 
 use rutile_kv::server::node;
 
 use crate::cli::RecoverArgs;
 use crate::error::{Error, Result};
 
-/// The store first: it may refuse, and knows its id.
+/// Runs the recovery. The store goes first, because it may reject the request and it supplies the store id
+/// that PD needs.
+///
+/// # Errors
+///
+/// Fails if a directory is not a data directory, its process is still running, or recovery fails.
 pub async fn run(args: &RecoverArgs) -> Result<()> {
     for (dir, mark, what) in
         [(&args.kv_dir, "db", "store"), (&args.pd_dir, "member.toml", "placement driver")]
@@ -15,7 +20,7 @@ pub async fn run(args: &RecoverArgs) -> Result<()> {
             return Err(Error::Ctl(format!("{} is not the data directory of a {what}", dir.display())));
         }
         if std::fs::File::open(dir.join("LOCK")).is_ok_and(|lock| lock.try_lock().is_err()) {
-            return Err(Error::Ctl(format!("the {what} on {} runs: stop it first", dir.display())));
+            return Err(Error::Ctl(format!("the {what} on {} is running: stop it first", dir.display())));
         }
     }
     let mut survivors = args.survivors.clone();
@@ -23,17 +28,17 @@ pub async fn run(args: &RecoverArgs) -> Result<()> {
         let config = rutile_kv::Config { data_dir: dir.clone(), ..rutile_kv::Config::default() };
         let done = node::recover(&config, &survivors).await.map_err(|error| Error::Kv(error.to_string()))?;
         say!(
-            "Store {} goes on alone with {} regions. Add stores on empty directories.",
+            "Store {} recovered with {} regions. Add new stores with empty data directories.",
             done.store_id,
             done.regions
         );
-        say!("The last writes may be missing, also parts of transactions: run ADMIN CHECK TABLE.");
+        say!("Recent writes may be lost, including parts of transactions: run ADMIN CHECK TABLE.");
         survivors.push(done.store_id);
     }
     if let Some(dir) = &args.pd_dir {
         rutile_pd::recover(dir, &survivors)?;
-        say!("This placement driver goes on alone. Add the others on empty directories with --replace.");
+        say!("This placement driver is now the only member. Add the others with --replace and empty data directories.");
     }
-    say!("Start this machine's processes as before, and never those that were lost.");
+    say!("Restart this machine's processes. Never restart the lost ones.");
     Ok(())
 }

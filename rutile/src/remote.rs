@@ -1,4 +1,4 @@
-//! A SQL server as the tools reach it: by the MySQL protocol.
+//! MySQL protocol client that the command-line tools use to reach a SQL server.
 
 use std::path::Path;
 
@@ -9,15 +9,19 @@ use crate::cli::ServerArgs;
 use crate::error::{Error, Result};
 use crate::security;
 
-/// The server, and who asks.
+/// Address and credentials of a SQL server.
 #[derive(Clone)]
 pub struct Server(pub Opts);
 
 impl Server {
-    /// As the command line says.
+    /// Builds the connection options from command-line arguments.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `Config` if the port is invalid or the password file cannot be read.
     pub fn of(args: &ServerArgs) -> Result<Server> {
         let (host, port) = args.server.rsplit_once(':').unwrap_or((&args.server, "4000"));
-        let port = port.parse().map_err(|_| Error::Config(format!("{}: no such port", args.server)))?;
+        let port = port.parse().map_err(|_| Error::Config(format!("{}: invalid port", args.server)))?;
         let password = args
             .password_file
             .as_deref()
@@ -37,11 +41,16 @@ impl Server {
         ))
     }
 
-    /// `host:port`.
+    /// Returns `host:port`.
     pub fn address(&self) -> String {
         format!("{}:{}", self.0.ip_or_hostname(), self.0.tcp_port())
     }
 
+    /// Opens a connection. An empty `database` selects none.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `Connection` if the server is unreachable or rejects the login.
     pub async fn connect(&self, database: &str) -> Result<Conn> {
         let options = OptsBuilder::from_opts(self.0.clone())
             .prefer_socket(false)
@@ -50,14 +59,18 @@ impl Server {
     }
 }
 
-/// The one line of a file.
+/// Reads a secret from a file, without its trailing newline.
+///
+/// # Errors
+///
+/// Fails with `Config` if the file cannot be read.
 pub fn secret_in(path: &Path) -> Result<String> {
     let text = std::fs::read_to_string(path)
         .map_err(|error| Error::Config(format!("{}: {error}", path.display())))?;
     Ok(text.trim_end_matches(['\r', '\n']).to_owned())
 }
 
-/// What a server has refused.
+/// Converts a MySQL client error to a user-facing error.
 pub fn refused(error: &mysql_async::Error) -> Error {
     match error {
         mysql_async::Error::Server(error) => {
@@ -73,12 +86,12 @@ impl From<mysql_async::Error> for Error {
     }
 }
 
-/// A name in quotes.
+/// Quotes an identifier.
 pub fn quoted(name: &str) -> String {
     format!("`{}`", name.replace('`', "``"))
 }
 
-/// A text in quotes.
+/// Quotes a string literal.
 pub fn literal(text: &str) -> String {
     Value::from(text).as_sql(false)
 }

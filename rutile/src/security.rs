@@ -1,4 +1,4 @@
-//! Which certificates a command uses, and when it may do without.
+//! Selects the TLS certificates for a command, and decides when it may run without them.
 
 use std::path::PathBuf;
 
@@ -8,7 +8,7 @@ use crate::cli::{ClusterArgs, CommonArgs};
 use crate::error::{Error, Result};
 use crate::ports;
 
-/// What the flag says or, without it, the environment.
+/// Returns the certificate directory from the flag or, failing that, from `RUTILE_CERTS`.
 #[must_use]
 pub fn folder(flag: &Option<PathBuf>) -> Option<PathBuf> {
     flag.clone().or_else(|| std::env::var_os("RUTILE_CERTS").filter(|dir| !dir.is_empty()).map(PathBuf::from))
@@ -26,7 +26,12 @@ fn install(flag: &Option<PathBuf>, needed: Role, command: &str) -> Result<()> {
     }
 }
 
-/// For a process that will listen at these addresses.
+/// Installs the node certificate for a server that will listen on `addresses`.
+///
+/// # Errors
+///
+/// Fails with `Config` if the certificate is unusable, or if a non-loopback address is used with neither
+/// certificates nor `--insecure`.
 pub fn of_server(args: &CommonArgs, addresses: &[&str]) -> Result<()> {
     if args.insecure {
         return Ok(());
@@ -37,13 +42,17 @@ pub fn of_server(args: &CommonArgs, addresses: &[&str]) -> Result<()> {
     };
     match addresses.iter().find(is_beyond).filter(|_| !tls::is_on()) {
         Some(address) => Err(Error::Config(format!(
-            "{address} can be reached from other machines: give certificates with --certs (`rutile cert` makes them), or say --insecure"
+            "{address} can be reached from other machines: pass --certs (create certificates with `rutile cert`) or --insecure"
         ))),
         None => Ok(()),
     }
 }
 
-/// For a command that administers a cluster.
+/// Installs the certificate for an administrative command.
+///
+/// # Errors
+///
+/// Fails with `Config` if the certificate is unusable or lacks the admin role.
 pub fn of_operator(args: &ClusterArgs) -> Result<()> {
     install(&args.certs, Role::Admin, "admin")
 }

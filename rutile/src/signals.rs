@@ -1,10 +1,10 @@
-//! When to stop.
+//! Shutdown signal handling.
 
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::error::{Error, Result};
 
-/// Listens for Ctrl-C, SIGTERM and SIGHUP from now on.
+/// Listens for SIGINT (Ctrl-C), SIGTERM and SIGHUP.
 pub struct StopSignals {
     interrupt: tokio::signal::unix::Signal,
     terminate: tokio::signal::unix::Signal,
@@ -13,6 +13,10 @@ pub struct StopSignals {
 
 impl StopSignals {
     /// Installs the handlers.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `System` if a handler cannot be installed.
     pub fn install() -> Result<Self> {
         let on =
             |kind| signal(kind).map_err(|e| Error::System(format!("cannot install a signal handler: {e}")));
@@ -23,7 +27,7 @@ impl StopSignals {
         })
     }
 
-    /// Waits for the next of them.
+    /// Waits for the next signal.
     pub async fn wait(&mut self) {
         tokio::select! {
             _ = self.interrupt.recv() => {}
@@ -32,12 +36,12 @@ impl StopSignals {
         }
     }
 
-    /// Stops; a second signal meanwhile ends the process at once.
+    /// Runs a graceful shutdown. A second signal exits the process immediately.
     pub async fn stop(mut self, stop: impl Future<Output = ()>) {
         tokio::select! {
             () = stop => {}
             () = self.wait() => {
-                eprintln!("rutile: stopping at once; the next start recovers");
+                eprintln!("rutile: exiting immediately; recovery runs at the next start");
                 crate::exit::now(1);
             }
         }

@@ -1,5 +1,5 @@
-//! What a process does until those it needs are there: it says so in its log, answers `/status`, and tries again. So the processes of a
-//! cluster start in any order.
+//! Waits for a process's dependencies at startup, so that the processes of a cluster can start in any order.
+//! While it waits, the process logs the reason, serves `/status` and retries.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -12,12 +12,17 @@ use tokio::net::TcpListener;
 use crate::error::{Error, Result};
 use crate::signals::StopSignals;
 
-/// Between two tries.
+/// Interval between attempts.
 const PAUSE: Duration = Duration::from_millis(200);
-/// Between two lines in the log.
+/// Interval between log messages.
 const SAY_AGAIN: Duration = Duration::from_secs(30);
 
-/// Tries until it succeeds, or until the process is told to stop: then there is nothing. `status` is answered on meanwhile.
+/// Retries `attempt` until it succeeds. Returns `None` if a stop signal arrives first. Serves `/status` on
+/// `status` in the meantime.
+///
+/// # Errors
+///
+/// Fails with `System` if the status listener cannot be duplicated.
 pub async fn until<T, E: std::fmt::Display>(
     what: &str,
     status: Option<&std::net::TcpListener>,
@@ -55,7 +60,7 @@ pub async fn until<T, E: std::fmt::Display>(
     Ok(found)
 }
 
-/// Answers `/status` on a copy of the listener, which its owner uses once all is there.
+/// Serves `/status` on a duplicate of the listener. Its owner takes over once the dependencies are up.
 fn answer(
     listener: &std::net::TcpListener,
     what: String,

@@ -1,4 +1,4 @@
-//! Settings of a SQL server, as its TOML file and command line give them.
+//! SQL server configuration, from the TOML file and the command line.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -9,50 +9,56 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Config {
-    /// Where MySQL clients connect.
+    /// Address on which MySQL clients connect.
     pub addr: SocketAddr,
-    /// Where the console, `/status` and `/metrics` are served.
+    /// Address of the console, `/status` and `/metrics`.
     pub status_addr: SocketAddr,
-    /// Connections at most; one more is kept for root.
+    /// Maximum number of connections. One extra connection is reserved for root.
     pub max_connections: u32,
-    /// Memory one statement may take, `rutile_mem_quota_query` where nobody sets it; at most half of what all may take.
+    /// Memory quota of one statement, the default of `rutile_mem_quota_query`. Capped at half of the total
+    /// quota.
     pub memory_quota_query_bytes: usize,
-    /// Memory all statements together may take; 0 is half of what the machine or the container has.
+    /// Memory quota of all statements together. 0 means half of the machine's or container's memory.
     pub memory_quota_total_bytes: usize,
-    /// Seconds a graceful stop waits for running transactions.
+    /// How long a graceful shutdown waits for running transactions, in seconds.
     pub graceful_shutdown_seconds: u64,
-    /// Seconds that old versions of rows are kept at least; longer while a transaction reads them.
+    /// Minimum retention of old row versions in seconds. Running transactions extend it.
     pub gc_life_time_seconds: u64,
-    /// Directory LOAD DATA INFILE (without LOCAL) may read from; nowhere if absent, anywhere if empty.
+    /// Directory that LOAD DATA INFILE (without LOCAL) may read. If unset, no path is allowed; if empty, any
+    /// path is.
     pub secure_file_priv: Option<String>,
-    /// Whether slow statements are logged from the start on, as `SET GLOBAL slow_query_log = ON` does later.
+    /// Whether the slow query log is enabled at startup, like `SET GLOBAL slow_query_log = ON`.
     pub slow_query_log: bool,
-    /// File of the slow-query log; without one it is `slow.log` in the data directory of a playground, else in the working directory.
+    /// Path of the slow query log. Defaults to `slow.log` in a playground's data directory, or else in the
+    /// working directory.
     pub slow_query_log_file: Option<PathBuf>,
-    /// Seconds from which on a statement is slow: `long_query_time`.
+    /// Slow query threshold in seconds: `long_query_time`.
     pub long_query_time_seconds: f64,
-    /// File of the audit log; without one it is `audit.log` in the data directory of a playground, else part of the server's log.
+    /// Path of the audit log. Defaults to `audit.log` in a playground's data directory; otherwise audit
+    /// events go to the server log.
     pub audit_log_file: Option<PathBuf>,
-    /// File with the password that root gets where it has none. Without one the environment variable `RUTILE_ROOT_PASSWORD` is looked
-    /// at; and without that, a new cluster's server that listens beyond this machine makes one up.
+    /// File with the initial password for root, applied if root has none. Falls back to the environment
+    /// variable `RUTILE_ROOT_PASSWORD`. If neither is set, a new cluster's server that listens on a
+    /// non-loopback address generates a password.
     pub root_password_file: Option<PathBuf>,
-    /// Whether to serve no accounts: every user is let in as root. For tests of protocol proxies.
+    /// Disables authentication: every user is logged in as root. Intended for testing protocol proxies.
     pub skip_grant_tables: bool,
-    /// Encrypted connections.
+    /// TLS settings for client connections.
     pub tls: TlsConfig,
 }
 
-/// Encrypted connections.
+/// TLS settings for client connections.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct TlsConfig {
-    /// Offer none.
+    /// Disables TLS.
     pub off: bool,
-    /// Certificate chain in PEM form; without one the node's is taken, or a self-signed one made at start.
+    /// Certificate chain in PEM format. Defaults to the node's certificate, or to a self-signed one generated
+    /// at startup.
     pub cert: Option<PathBuf>,
     /// Private key in PEM form.
     pub key: Option<PathBuf>,
-    /// Refuse connections that are not encrypted.
+    /// Rejects unencrypted connections.
     pub require: bool,
 }
 
@@ -78,13 +84,17 @@ impl Default for Config {
     }
 }
 
-/// Where root's password is looked for if there is no file.
+/// Environment variable that holds root's password if no file is configured.
 const ROOT_PASSWORD_VARIABLE: &str = "RUTILE_ROOT_PASSWORD";
-/// With less no statement gets anywhere.
+/// Smallest total memory quota at which statements can run.
 const MEMORY_TOTAL_BYTES_MIN: usize = 16 << 20;
 
 impl Config {
-    /// The password that root is to have, if one was given.
+    /// Returns the configured initial password for root, if any.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the password file cannot be read or is empty.
     pub fn root_password(&self) -> Result<Option<String>, String> {
         let given = match &self.root_password_file {
             Some(file) => std::fs::read_to_string(file)
@@ -99,7 +109,7 @@ impl Config {
         }
     }
 
-    /// Memory all statements together may take.
+    /// Returns the memory quota of all statements together.
     #[must_use]
     pub fn memory_limit_bytes(&self) -> usize {
         match self.memory_quota_total_bytes {
@@ -108,13 +118,17 @@ impl Config {
         }
     }
 
-    /// Memory one statement may take unless its session says otherwise.
+    /// Returns the default memory quota of one statement.
     #[must_use]
     pub fn query_quota_bytes(&self) -> usize {
         self.memory_quota_query_bytes.min(self.memory_limit_bytes() / 2)
     }
 
-    /// Checks settings against each other; the error names the key.
+    /// Validates the settings.
+    ///
+    /// # Errors
+    ///
+    /// Returns a message that names the invalid key.
     pub fn validate(&self) -> Result<(), String> {
         if self.max_connections == 0 {
             return Err("max-connections must be at least 1".to_owned());
@@ -129,7 +143,7 @@ impl Config {
             return Err("gc_life_time_seconds must be at least 1".to_owned());
         }
         if self.tls.cert.is_some() != self.tls.key.is_some() {
-            return Err("tls.cert and tls.key go together: give both or neither".to_owned());
+            return Err("tls.cert and tls.key must be set together".to_owned());
         }
         if self.tls.off && self.tls.require {
             return Err("tls.require contradicts tls.off".to_owned());

@@ -1,19 +1,21 @@
-//! Rutile's SQL layer: MySQL protocol server, session, parser, binder, optimizer, executor, catalog and schema change.
+//! Rutile's SQL layer: MySQL protocol server, sessions, parser, binder, optimizer, executor, catalog and DDL.
 //!
-//! The life of one statement, each step in its room, each room importing only the ones below it:
+//! A statement passes through these modules, each of which imports only the layers below it:
 //!
-//! 1. [`server`] takes a packet from the connection and decodes the command;
-//! 2. [`session`] holds the connection's variables and transaction, and drives the rest;
-//! 3. [`parser`] turns text into the tree of `parser::ast`;
-//! 4. [`binder`] gives names, types and collations, and makes a logical plan of [`plan`];
-//! 5. [`optimizer`] chooses access paths and joins by what [`statistics`] says of the tables' values, and makes a physical plan;
-//! 6. [`executor`] runs it over batches of Arrow columns, reading and writing through [`table`] and the transaction;
-//! 7. [`ddl`] does the same for schema changes, over [`catalog`], and [`show`] prints what is there;
-//! 8. [`server`] encodes the batches' cells straight into the connection's out buffer.
+//! 1. `server` reads a packet from the connection and decodes the command.
+//! 2. `session` holds the connection's variables and transaction, and drives the remaining steps.
+//! 3. `parser` turns the SQL text into an AST.
+//! 4. `binder` resolves names, types and collations, and builds a logical `plan`.
+//! 5. `optimizer` uses `statistics` to choose access paths and joins, and builds a physical plan.
+//! 6. `executor` runs the plan on Arrow record batches, reading and writing through `table` and the
+//!    transaction.
+//! 7. `ddl` executes schema changes on the `catalog`, and `show` executes SHOW statements.
+//! 8. `server` encodes the result batches directly into the connection's output buffer.
 //!
-//! What it did is told to [`monitor`] at its end.
+//! Finished statements are reported to `monitor`.
 //!
-//! All state lives in the key-value cluster, reached through `rutile_client`; any number of these servers run side by side.
+//! All state is stored in the key-value cluster, accessed through `rutile_client`, so any number of SQL
+//! servers can run side by side.
 
 pub mod backup;
 pub mod config;

@@ -1,9 +1,10 @@
-//! Runs `.slt` files against a MySQL-compatible server, each file in an empty database of its own.
+//! Runs `.slt` files against a MySQL-compatible server, each in its own empty database.
 //!
-//! A cell is printed as the `mysql` client would print it, with `NULL` for NULL, `(empty)` for an empty string, and
-//! bytes that are not printable UTF-8 in hexadecimal. Errors are compared by their number: `statement error 1062`.
+//! Cells are printed as the `mysql` client prints them, with `NULL` for NULL, `(empty)` for an empty string,
+//! and hexadecimal for bytes that are not printable UTF-8. Errors are compared by number: `statement error
+//! 1062`.
 //!
-//! `LOGIN name [password]` is no SQL: the connection is made anew, as that user and without a current database.
+//! The pseudo-statement `LOGIN name [password]` reconnects as that user, without a current database.
 
 pub mod fuzz;
 
@@ -14,7 +15,7 @@ use mysql_async::prelude::*;
 use mysql_async::{Conn, OptsBuilder, Row, Value};
 use sqllogictest::{AsyncDB, DBOutput, DefaultColumnType};
 
-/// An error of the server or of the connection to it.
+/// A server or connection error.
 #[derive(Debug)]
 pub struct Error(mysql_async::Error);
 
@@ -30,7 +31,7 @@ impl std::fmt::Display for Error {
 impl std::error::Error for Error {}
 
 impl Error {
-    /// What the server said, in words.
+    /// Returns the full error message.
     #[must_use]
     pub fn message(&self) -> String {
         self.0.to_string()
@@ -52,6 +53,10 @@ pub struct Connection {
 
 impl Connection {
     /// Connects as root without a password.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the server is unreachable or rejects the login.
     pub async fn open(host: &str, port: u16, database: Option<&str>) -> Result<Connection, Error> {
         let address = (host.to_owned(), port);
         let conn = log_in(&address, "root", None, database).await?;
@@ -155,7 +160,11 @@ impl AsyncDB for Connection {
     }
 }
 
-/// Every `.slt` file below `dir`, in order.
+/// Returns all `.slt` files under `dir`, sorted.
+///
+/// # Errors
+///
+/// Fails if a directory cannot be read.
 pub fn files(dir: &Path) -> std::io::Result<Vec<PathBuf>> {
     let mut found = vec![];
     for entry in std::fs::read_dir(dir)? {
@@ -170,7 +179,8 @@ pub fn files(dir: &Path) -> std::io::Result<Vec<PathBuf>> {
     Ok(found)
 }
 
-/// The folder of the cases: of the package that cargo runs, else below the folder this is run in.
+/// Returns the directory of the cases: in the package that cargo is running, or else relative to the working
+/// directory.
 #[must_use]
 pub fn cases_dir() -> PathBuf {
     match std::env::var_os("CARGO_MANIFEST_DIR") {
@@ -179,16 +189,21 @@ pub fn cases_dir() -> PathBuf {
     }
 }
 
-/// What to do with a file's expected results.
+/// Selects how a file's expected results are used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Mode {
-    /// Compare them.
+    /// Compare them with the server's results.
     Check,
-    /// Replace them by what the server answers.
+    /// Replace them with the server's results.
     Update,
 }
 
-/// Runs one file in a fresh database; the error says which record differs and how.
+/// Runs one file in a fresh database.
+///
+/// # Errors
+///
+/// Fails if the server is unreachable or a record differs. The error identifies the record and the
+/// difference.
 pub async fn run_file(host: &str, port: u16, file: &Path, mode: Mode) -> anyhow::Result<()> {
     let stem = file.file_stem().and_then(|s| s.to_str()).unwrap_or("case");
     let database = format!("slt_{stem}");

@@ -1,4 +1,4 @@
-//! Every case against a playground with one store.
+//! Runs every `.slt` case and the fuzzers against a playground with one store.
 
 use std::path::PathBuf;
 
@@ -39,7 +39,7 @@ async fn cases_against_one_store() -> Result<()> {
     dbs.iter_mut().try_for_each(Playground::stop)
 }
 
-/// The rows for which a condition is true, false and unknown are together all rows.
+/// The rows for which a condition is true, false and NULL add up to the whole table.
 #[tokio::test]
 async fn conditions_split_tables_without_a_rest() -> Result<()> {
     let mut db = Playground::start()?;
@@ -51,7 +51,7 @@ async fn conditions_split_tables_without_a_rest() -> Result<()> {
     db.stop()
 }
 
-/// A statement may be as senseless as it likes: it is answered, and the server goes on.
+/// The server responds to any malformed statement and keeps running.
 #[tokio::test]
 async fn garbled_statements_are_answered() -> Result<()> {
     let mut db = Playground::start_configured("[sql]\nmemory_quota_total_bytes = 268435456\n")?;

@@ -1,4 +1,4 @@
-//! What whole-system tests share: a database as a real process, and its clients' environment.
+//! Shared support for end-to-end tests: Rutile processes and the client programs that drive them.
 
 pub mod cluster;
 pub mod limiter;

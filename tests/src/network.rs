@@ -1,5 +1,7 @@
-//! Network namespaces, one per process, joined by a bridge; links are cut by dropping packets, so that connections stay
-//! open and silent as they do between machines. The test itself is one more host of the network.
+//! Network fault injection: one network namespace per process, joined by a bridge.
+//!
+//! Partitions drop packets, so connections stay open but silent, as they do between real machines. The test
+//! process is one more host on the network.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
@@ -9,10 +11,10 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use crate::tools::skip;
 
-/// The number of the test itself, where the clients are.
+/// Host number of the test process, where the clients run.
 pub const CLIENTS: u8 = 254;
 
-/// Sources whose packets are dropped, destinations whose packets are dropped, and a share of all packets.
+/// The nftables ruleset: drops packets by source, by destination, or at random.
 const RULES: &str = "table ip fault {
   set from { type ipv4_addr; }
   set to { type ipv4_addr; }
@@ -23,14 +25,14 @@ const RULES: &str = "table ip fault {
 
 static NETWORKS: AtomicU32 = AtomicU32::new(0);
 
-/// A network of hosts with numbers from 1 to 253.
+/// A virtual network of hosts numbered 1 to 253.
 pub struct Network {
     prefix: String,
     subnet: [u8; 2],
     hosts: Mutex<BTreeSet<u8>>,
 }
 
-/// Runs a command; an error is what it said.
+/// Runs a command and returns its stdout, or its stderr as the error.
 fn run(program: &str, args: &[&str]) -> Result<String, String> {
     let output = Command::new(program).args(args).output().map_err(|e| format!("{program}: {e}"))?;
     match output.status.success() {
@@ -46,10 +48,10 @@ fn ip(args: &str) -> Result<String, String> {
 }
 
 impl Network {
-    /// A network, or nothing if the system does not permit one; says so loudly.
+    /// Creates a network. Prints a notice and returns `None` if the system does not permit it.
     pub fn open() -> Option<Self> {
         if std::env::var("FAULT_NETWORK").as_deref() == Ok("0") {
-            skip("faults of the network", "FAULT_NETWORK=0");
+            skip("network faults", "FAULT_NETWORK=0");
             return None;
         }
         remove_left_over();
@@ -65,7 +67,7 @@ impl Network {
         match network.build(&format!("rt{pid}x{number}")) {
             Ok(()) => Some(network),
             Err(reason) => {
-                skip("faults of the network", &reason);
+                skip("network faults", &reason);
                 None
             }
         }
@@ -81,7 +83,7 @@ impl Network {
         ip(&format!("-n {hub} link set clients master br0 up"))?;
         ip(&format!("addr add {}/24 dev {link}", self.address(CLIENTS)))?;
         ip(&format!("link set {link} up"))?;
-        // Whether rules are possible is known before anything runs.
+        // Add a probe host to find out early whether nftables works.
         self.add_host(253)
     }
 
@@ -106,12 +108,12 @@ impl Network {
         self.nft(host, RULES).map(drop)
     }
 
-    /// The address of a host.
+    /// Returns the IP address of a host.
     pub fn address(&self, host: u8) -> IpAddr {
         IpAddr::V4(Ipv4Addr::new(10, self.subnet[0], self.subnet[1], host))
     }
 
-    /// What to put before a command so that it runs on a host; the process keeps its id.
+    /// Returns the command prefix that runs a program on a host without changing its process id.
     pub fn enter(&self, host: u8) -> Vec<String> {
         ["ip", "netns", "exec", &self.namespace(host)].map(str::to_owned).to_vec()
     }
@@ -120,24 +122,25 @@ impl Network {
         run("ip", &["netns", "exec", &self.namespace(host), "nft", rules])
     }
 
-    /// From now on nothing arrives from `from` at `to`.
+    /// Drops all packets from `from` to `to`.
     pub fn cut(&self, from: u8, to: u8) {
         let (at, set, other) = if to == CLIENTS { (from, "to", to) } else { (to, "from", from) };
         self.nft(at, &format!("add element ip fault {set} {{ {} }}", self.address(other))).unwrap();
     }
 
-    /// From now on nothing arrives either way.
+    /// Drops all packets between two hosts, in both directions.
     pub fn cut_both(&self, a: u8, b: u8) {
         self.cut(a, b);
         self.cut(b, a);
     }
 
-    /// A share of what arrives at a host is lost.
+    /// Drops a percentage of the packets that arrive at a host.
     pub fn lose(&self, at: u8, percent: u32) {
         self.nft(at, &format!("add rule ip fault lossy numgen random mod 100 < {percent} drop")).unwrap();
     }
 
-    /// What a host sends comes late: after `ms` where the kernel can do it, else through a narrow link.
+    /// Delays a host's outgoing packets by `ms` with netem, or limits its bandwidth if the kernel lacks
+    /// netem.
     pub fn delay(&self, at: u8, ms: u32) -> &'static str {
         let add = format!("-n {} qdisc replace dev eth0 root", self.namespace(at));
         let words = |text: String| run("tc", &text.split(' ').collect::<Vec<_>>());
@@ -145,16 +148,16 @@ impl Network {
             return "delayed";
         }
         words(format!("{add} tbf rate 400kbit burst 4kb latency {}ms", 4 * ms)).unwrap();
-        "narrow link"
+        "bandwidth limited"
     }
 
-    /// Everything is as at first.
+    /// Removes all network faults.
     pub fn heal(&self) {
         for host in self.hosts.lock().unwrap().iter() {
             for what in ["set ip fault from", "set ip fault to", "chain ip fault lossy"] {
                 self.nft(*host, &format!("flush {what}")).unwrap();
             }
-            // There is none to remove if none was added.
+            // This fails harmlessly if no qdisc was added.
             drop(run("tc", &["-n", &self.namespace(*host), "qdisc", "del", "dev", "eth0", "root"]));
         }
     }
@@ -169,7 +172,7 @@ impl Drop for Network {
     }
 }
 
-/// Removes what tests left that were killed.
+/// Removes namespaces left behind by killed test processes.
 fn remove_left_over() {
     for line in ip("netns list").unwrap_or_default().lines() {
         let name = line.split(' ').next().unwrap_or_default();

@@ -1,4 +1,4 @@
-//! Ports for the servers that tests start.
+//! Port allocation for test servers.
 
 use std::net::SocketAddr;
 use std::ops::Range;
@@ -7,14 +7,19 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use anyhow::{Result, ensure};
 use tokio::net::TcpSocket;
 
-/// Below the ports that outgoing connections get, so that none of those takes a port between its choice and its use.
+/// Ports to allocate from. They are below the ephemeral range, so no outgoing connection can take one between
+/// allocation and use.
 const RANGE: Range<u32> = 10_000..32_000;
-/// Processes begin so far from one another.
+/// Distance between the starting ports of different processes.
 const APART: u32 = 211;
 
 static CHOSEN: AtomicU32 = AtomicU32::new(0);
 
-/// Ports of 127.0.0.1 that nobody listens on now, and that no other call in this process gives.
+/// Returns loopback ports that are free now and that no other call in this process returns.
+///
+/// # Errors
+///
+/// Fails if the port range is exhausted.
 pub fn free<const N: usize>() -> Result<[u16; N]> {
     let begin = std::process::id().wrapping_mul(APART);
     let mut ports = [0; N];
@@ -32,8 +37,8 @@ pub fn free<const N: usize>() -> Result<[u16; N]> {
     Ok(ports)
 }
 
-/// Tries an address without listening on it: a child that another thread is starting holds the socket for a moment, and would be taken
-/// for the server.
+/// Returns whether an address can be bound. It does not listen, because a child that another thread is
+/// spawning briefly inherits the socket and would be mistaken for the server.
 #[must_use]
 pub fn is_free(address: SocketAddr) -> bool {
     TcpSocket::new_v4()

@@ -20,7 +20,7 @@ const PLAYGROUND_POLL: Duration = Duration::from_millis(5);
 
 /// A `rutile` process that can be killed and started again with the same arguments. It is killed when dropped.
 pub struct Process {
-    /// Such as `kv-2`.
+    /// Process name, such as `kv-2`.
     pub name: String,
     /// The address of its service.
     pub address: SocketAddr,
@@ -62,6 +62,10 @@ impl Process {
     }
 
     /// Starts a process and waits until it accepts connections on `port` of 127.0.0.1.
+    ///
+    /// # Errors
+    ///
+    /// Fails if it cannot be spawned, exits or is not ready in time.
     pub fn start(dir: &Path, name: &str, port: u16, args: Vec<String>) -> Result<Process> {
         let process = Process::new(dir, name, localhost(port), args);
         process.spawn()?;
@@ -116,18 +120,26 @@ impl Process {
     }
 
     /// Kills the process if it is running, starts it again and waits until it accepts connections.
+    ///
+    /// # Errors
+    ///
+    /// Fails if it cannot be spawned, exits or is not ready in time.
     pub fn restart(&mut self) -> Result<()> {
         self.kill();
         self.spawn()?;
         self.wait_ready()
     }
 
-    /// Ends it with SIGTERM and expects a clean exit.
+    /// Stops the process with SIGTERM.
+    ///
+    /// # Errors
+    ///
+    /// Fails if it does not exit cleanly.
     pub fn stop(&mut self) -> Result<()> {
         self.signal(Signal::SIGTERM)?;
         let mut child = self.child().take().with_context(|| format!("{} is not running", self.name))?;
         let status = child.wait()?;
-        ensure!(status.success(), "{} ended with {status} after SIGTERM:\n{}", self.name, self.log());
+        ensure!(status.success(), "{} exited with {status} after SIGTERM:\n{}", self.name, self.log());
         Ok(())
     }
 
@@ -140,6 +152,10 @@ impl Process {
     }
 
     /// Sends a signal if the process is running.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the signal cannot be delivered.
     pub fn signal(&self, signal: Signal) -> Result<()> {
         if let Some(child) = self.child().as_ref() {
             kill(Pid::from_raw(child.id() as i32), signal)?;
@@ -154,7 +170,7 @@ impl Process {
         self.child().as_ref().expect("the process is running").id()
     }
 
-    /// Whether it was started and not killed.
+    /// Returns whether the process was started and has not been killed.
     pub fn runs(&self) -> bool {
         self.child().is_some()
     }
@@ -162,7 +178,7 @@ impl Process {
     /// Describes the exit of a process that the test neither killed nor stopped.
     pub fn ended(&self) -> Option<String> {
         let status = self.child().as_mut()?.try_wait().unwrap()?;
-        Some(format!("{} ended with {status}", self.name))
+        Some(format!("{} exited with {status}", self.name))
     }
 
     /// The output of all its runs so far.
@@ -206,7 +222,11 @@ pub struct Ports {
 }
 
 impl Ports {
-    /// Ports that were free a moment ago.
+    /// Allocates free ports.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no ports are free.
     pub fn free() -> Result<Ports> {
         let [sql, status, pd, kv] = ports::free()?;
         Ok(Ports { sql, status, pd, kv })
@@ -225,13 +245,17 @@ impl Ports {
     }
 }
 
-/// Path of the `rutile` binary that was built with this test.
+/// Returns the path of the `rutile` binary that was built with this test.
+///
+/// # Errors
+///
+/// Fails if the binary has not been built.
 pub fn binary() -> Result<PathBuf> {
     if let Some(path) = std::env::var_os("RUTILE_BIN") {
         return Ok(path.into());
     }
     let exe = std::env::current_exe()?;
-    let folder = exe.parent().and_then(Path::parent).context("test binary has no target folder")?;
+    let folder = exe.parent().and_then(Path::parent).context("test binary has no target directory")?;
     let binary = folder.join("rutile");
     if !binary.exists() {
         bail!("{} is missing: run `cargo build --release --workspace` first", binary.display());
@@ -250,17 +274,29 @@ pub struct Playground {
 }
 
 impl Playground {
-    /// Starts a playground with an empty data directory of its own and waits until it accepts connections.
+    /// Starts a playground with its own empty data directory and waits until it accepts connections.
+    ///
+    /// # Errors
+    ///
+    /// Fails if it exits or is not ready in time.
     pub fn start() -> Result<Playground> {
         Self::start_with(&[])
     }
 
-    /// The same with more arguments.
+    /// Starts a playground with extra arguments.
+    ///
+    /// # Errors
+    ///
+    /// Fails if it exits or is not ready in time.
     pub fn start_with(args: &[&str]) -> Result<Playground> {
         Self::start_in(tempfile::tempdir()?, args)
     }
 
-    /// The same with a configuration file of this text, which lies beside the data directory.
+    /// Starts a playground with a configuration file, which is written next to the data directory.
+    ///
+    /// # Errors
+    ///
+    /// Fails if it exits or is not ready in time.
     pub fn start_configured(settings: &str) -> Result<Playground> {
         let temp = tempfile::tempdir()?;
         let file = temp.path().join("rutile.toml");
@@ -279,16 +315,20 @@ impl Playground {
         Ok(playground)
     }
 
-    /// Starts the process again on the same directory and ports; answers how long it took to be ready.
+    /// Starts the process on the same directory and ports. Returns how long it took to become ready.
+    ///
+    /// # Errors
+    ///
+    /// Fails if it exits or is not ready in time.
     pub fn spawn(&mut self) -> Result<Duration> {
-        assert!(!self.process.runs(), "the playground runs already");
+        assert!(!self.process.runs(), "the playground is already running");
         let begun = Instant::now();
         self.process.spawn()?;
         self.process.poll_ready(PLAYGROUND_POLL)?;
         Ok(begun.elapsed())
     }
 
-    /// What the process printed so far.
+    /// Returns the process's output so far.
     #[must_use]
     pub fn log(&self) -> String {
         self.process.log()
@@ -299,37 +339,53 @@ impl Playground {
         &self.data_dir
     }
 
-    /// Process id while it runs.
+    /// Returns the process id while it is running.
     #[must_use]
     pub fn pid(&self) -> Option<u32> {
         self.process.runs().then(|| self.process.pid())
     }
 
-    /// Ends the process with SIGKILL, as a crash would.
+    /// Kills the process with SIGKILL to simulate a crash.
+    ///
+    /// # Errors
+    ///
+    /// Fails if it is not running.
     pub fn kill(&mut self) -> Result<()> {
-        ensure!(self.process.runs(), "the playground does not run");
+        ensure!(self.process.runs(), "the playground is not running");
         self.process.kill();
         Ok(())
     }
 
-    /// Ends the process with SIGTERM and expects a clean exit.
+    /// Stops the process with SIGTERM.
+    ///
+    /// # Errors
+    ///
+    /// Fails if it is not running or does not exit cleanly.
     pub fn stop(&mut self) -> Result<()> {
         self.process.stop()
     }
 
-    /// A mysql_async URL without a database.
+    /// Returns a `mysql_async` URL without a database.
     #[must_use]
     pub fn url(&self) -> String {
         format!("mysql://root@127.0.0.1:{}/", self.ports.sql)
     }
 
-    /// A new connection, as root, in `database` when it is not empty.
+    /// Connects as root. An empty `database` selects none.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the connection cannot be established.
     pub async fn connect(&self, database: &str) -> Result<mysql_async::Conn> {
         connect(self.ports.sql, database).await
     }
 }
 
-/// A new connection to the SQL server on a port, as root, in `database` when it is not empty.
+/// Connects as root to the SQL server on `port`. An empty `database` selects none.
+///
+/// # Errors
+///
+/// Fails if the connection cannot be established.
 pub async fn connect(port: u16, database: &str) -> Result<mysql_async::Conn> {
     let builder = mysql_async::OptsBuilder::default()
         .ip_or_hostname("127.0.0.1")
@@ -340,14 +396,18 @@ pub async fn connect(port: u16, database: &str) -> Result<mysql_async::Conn> {
     Ok(mysql_async::Conn::new(builder).await?)
 }
 
-/// One more SQL server of a playground's cluster; killed when dropped.
+/// An additional SQL server in a playground's cluster. It is killed on drop.
 pub struct SqlServer {
     pub port: u16,
     process: Process,
 }
 
 impl SqlServer {
-    /// Starts it and waits until it accepts connections.
+    /// Starts the server and waits until it accepts connections.
+    ///
+    /// # Errors
+    ///
+    /// Fails if it exits or is not ready in time.
     pub fn start(cluster: &Playground) -> Result<SqlServer> {
         let [port, status] = ports::free()?;
         let [addr, status, pd] = [port, status, cluster.ports.pd].map(|port| localhost(port).to_string());
@@ -356,7 +416,7 @@ impl SqlServer {
         Ok(SqlServer { port, process })
     }
 
-    /// Its process id.
+    /// Returns the process id.
     #[must_use]
     pub fn pid(&self) -> u32 {
         self.process.pid()

@@ -1,4 +1,4 @@
-//! A connection to one of several SQL servers that is made anew when it breaks, and what a failure means.
+//! A test client that reconnects to another SQL server when its connection breaks, and classifies failures.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -6,20 +6,20 @@ use std::time::Duration;
 use mysql_async::prelude::{FromRow, Queryable};
 use mysql_async::{Conn, OptsBuilder, Params};
 
-/// The server says that it does not know whether the statement took effect.
+/// Error number with which the server reports that a statement's outcome is unknown.
 const UNDETERMINED: u16 = 1105;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Longer than the server tries by itself.
+/// Default statement timeout. It is longer than the server's own retries.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Why a statement failed.
+/// The way in which a statement failed.
 #[derive(Clone, Debug)]
 pub enum Failure {
-    /// It certainly has no effect.
+    /// The server rejected the statement, so it had no effect.
     Refused(u16, String),
-    /// Nobody knows.
+    /// The outcome is unknown.
     Unknown(String),
-    /// It was never sent.
+    /// The statement was never sent.
     NotConnected(String),
 }
 
@@ -33,7 +33,11 @@ impl std::fmt::Display for Failure {
     }
 }
 
-/// A new connection as root, in `database` when it is not empty.
+/// Connects as root. An empty `database` selects none.
+///
+/// # Errors
+///
+/// Returns a message if the connection fails or times out.
 pub async fn connect(
     address: SocketAddr,
     password: Option<&'static str>,
@@ -50,36 +54,36 @@ pub async fn connect(
     connected.map_err(|_| "no answer".to_owned())?.map_err(|e| e.to_string())
 }
 
-/// A client that goes on at another server when its own is lost.
+/// A client that fails over to another server when its connection is lost.
 pub struct Session {
     servers: Vec<SocketAddr>,
     at: usize,
     password: Option<&'static str>,
-    /// How long an answer may take.
+    /// Statement timeout.
     patience: Duration,
-    /// Sent first on every new connection.
+    /// Statement that runs first on every new connection.
     greeting: Option<&'static str>,
     conn: Option<Conn>,
 }
 
 impl Session {
-    /// Of the database `test`, at first at server `at`.
+    /// Creates a client for the database `test` that starts with the given server.
     pub fn new(servers: &[SocketAddr], at: usize) -> Self {
         let servers = servers.to_vec();
         Session { servers, at, password: None, patience: PATIENCE, greeting: None, conn: None }
     }
 
-    /// Root's password.
+    /// Sets the root password.
     pub fn with_password(self, password: &'static str) -> Self {
         Session { password: Some(password), ..self }
     }
 
-    /// Waits longer for answers, or less long.
+    /// Sets the statement timeout.
     pub fn with_patience(self, patience: Duration) -> Self {
         Session { patience, ..self }
     }
 
-    /// With a statement that every new connection begins with.
+    /// Sets a statement that runs first on every new connection.
     pub fn with_greeting(self, statement: &'static str) -> Self {
         Session { greeting: Some(statement), ..self }
     }
@@ -109,7 +113,12 @@ impl Session {
         Ok(self.conn.as_mut().expect("just connected"))
     }
 
-    /// Rows of a statement, and how many it changed. A failure of the connection closes it.
+    /// Runs a statement and returns its rows and affected row count. A connection failure closes the
+    /// connection.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the statement is rejected, its outcome is unknown or no connection can be established.
     pub async fn run<T>(
         &mut self,
         statement: &str,
@@ -137,23 +146,27 @@ impl Session {
         Err(failure)
     }
 
-    /// A statement without rows; answers how many it changed.
+    /// Runs a statement without a result set and returns its affected row count.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the statement is rejected, its outcome is unknown or no connection can be established.
     pub async fn change(&mut self, statement: &str, params: impl Into<Params>) -> Result<u64, Failure> {
         self.run::<mysql_async::Row>(statement, params).await.map(|(_, affected)| affected)
     }
 
-    /// Gives the connection up; the next one is to another server.
+    /// Drops the connection. The next one goes to another server.
     pub fn lose(&mut self) {
         self.at += 1;
         self.conn = None;
     }
 
-    /// Which server it is connected to, or tries next.
+    /// Returns the index of the server that the client is connected to or tries next.
     pub fn server(&self) -> usize {
         self.at % self.servers.len()
     }
 
-    /// Leaves its server for another one.
+    /// Drops the connection and selects the server for the next one.
     pub fn go_to(&mut self, server: usize) {
         self.at = server;
         self.conn = None;

@@ -1,12 +1,12 @@
-//! Disks whose syncs take long: a library that is loaded before the system's own and waits in `fsync` and `fdatasync` for as
-//! many milliseconds as a file says.
+//! Slow-disk injection: an `LD_PRELOAD` library that delays `fsync` and `fdatasync` by the number of
+//! milliseconds stored in a file.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::tools::skip;
 
-/// The file that says how long, by the name of this variable.
+/// Environment variable that holds the path of the delay file.
 pub const DELAY_FILE: &str = "SLOW_DISK_FILE";
 
 const SOURCE: &str = r#"
@@ -16,7 +16,7 @@ const SOURCE: &str = r#"
 #include <stdlib.h>
 #include <unistd.h>
 
-static void wait_as_told(void) {
+static void inject_delay(void) {
     const char *path = getenv("SLOW_DISK_FILE");
     FILE *file = path ? fopen(path, "r") : NULL;
     int ms = 0;
@@ -27,18 +27,18 @@ static void wait_as_told(void) {
 int fsync(int fd) {
     static int (*real)(int);
     if (!real) real = (int (*)(int))dlsym(RTLD_NEXT, "fsync");
-    wait_as_told();
+    inject_delay();
     return real(fd);
 }
 int fdatasync(int fd) {
     static int (*real)(int);
     if (!real) real = (int (*)(int))dlsym(RTLD_NEXT, "fdatasync");
-    wait_as_told();
+    inject_delay();
     return real(fd);
 }
 "#;
 
-/// Compiles the library; nothing, and loudly, without a C compiler.
+/// Compiles the library into `dir`. Prints a notice and returns `None` if compilation fails.
 pub fn library(dir: &Path) -> Option<PathBuf> {
     let (source, library) = (dir.join("slow_disk.c"), dir.join("slow_disk.so"));
     std::fs::write(&source, SOURCE).unwrap();

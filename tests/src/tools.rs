@@ -1,4 +1,4 @@
-//! Programs outside the workspace that tests drive: they are found or the test says loudly that it is skipped.
+//! External programs that tests drive. If one is missing, the test prints that it is skipped.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -6,13 +6,13 @@ use std::sync::{Mutex, PoisonError};
 
 use anyhow::{Context, Result, bail};
 
-/// Folder `tests/clients` of this workspace.
+/// Returns the `tests/clients` directory of this workspace.
 #[must_use]
 pub fn clients_dir() -> PathBuf {
     PathBuf::from(std::env::var("CARGO_MANIFEST_DIR").expect("run by cargo")).join("clients")
 }
 
-/// Python of the environment that `make setup` made.
+/// Returns the Python interpreter of the environment that `make setup` created.
 #[must_use]
 pub fn python() -> PathBuf {
     let venv = std::env::var_os("RUTILE_VENV").map_or_else(
@@ -22,7 +22,7 @@ pub fn python() -> PathBuf {
     venv.join("bin/python")
 }
 
-/// Whether a program is on the PATH; says so loudly when it is not.
+/// Returns whether a program is on the PATH, and prints a notice if it is not.
 #[must_use]
 pub fn have(program: &str) -> bool {
     let found = Command::new("sh")
@@ -35,7 +35,11 @@ pub fn have(program: &str) -> bool {
     found
 }
 
-/// Runs a command to its end; an exit status other than 0 is an error with everything it printed.
+/// Runs a command to completion and returns its stdout followed by its stderr.
+///
+/// # Errors
+///
+/// Fails with the command's output if it cannot start or exits with a non-zero status.
 pub fn run(command: &mut Command) -> Result<String> {
     let output: Output = command.output().with_context(|| format!("run {command:?}"))?;
     let text =
@@ -46,7 +50,12 @@ pub fn run(command: &mut Command) -> Result<String> {
     Ok(text)
 }
 
-/// Compiles `source`, one file of the Maven project `project` in `tests/clients`, into `target`; answers its class path.
+/// Compiles the file `source` of the Maven project `project` in `tests/clients` into `target`. Returns the
+/// class path.
+///
+/// # Errors
+///
+/// Fails if Maven or `javac` fails.
 pub fn build_java(project: &str, source: &str, target: &Path) -> Result<String> {
     // Maven does not lock its local repository against concurrent builds.
     static MAVEN: Mutex<()> = Mutex::new(());
@@ -63,7 +72,11 @@ pub fn build_java(project: &str, source: &str, target: &Path) -> Result<String> 
     Ok(format!("{}:{jars}", target.display()))
 }
 
-/// Builds the Go program `project` of `tests/clients` into `target`; answers its path.
+/// Builds the Go program `project` in `tests/clients` into `target`. Returns its path.
+///
+/// # Errors
+///
+/// Fails if the build fails.
 pub fn build_go(project: &str, target: &Path) -> Result<PathBuf> {
     let program = target.join("program");
     run(Command::new("go")
@@ -75,13 +88,13 @@ pub fn build_go(project: &str, target: &Path) -> Result<PathBuf> {
     Ok(program)
 }
 
-/// A number from the environment.
+/// Reads a number from an environment variable.
 pub fn setting(name: &str, default: u64) -> u64 {
     std::env::var(name)
         .map_or(default, |text| text.parse().unwrap_or_else(|_| panic!("{name} must be a number")))
 }
 
-/// Says that a part of a test does not run here; in capitals, for it must not be overlooked.
+/// Prints a prominent notice that part of a test is skipped in this environment.
 pub fn skip(what: &str, why: &str) {
     eprintln!("\n*** NOT TESTED HERE: {what}: {why} ***\n");
 }

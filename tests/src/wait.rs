@@ -16,6 +16,10 @@ const SLOW_POLL: Duration = Duration::from_millis(50);
 ///
 /// # Errors
 /// After [`TIMEOUT`], with `what` and the last error of `holds`.
+///
+/// # Errors
+///
+/// Fails on timeout, with `what` in the message.
 pub fn until(what: &str, mut holds: impl FnMut() -> Result<bool>) -> Result<()> {
     let start = Instant::now();
     loop {

@@ -1,4 +1,4 @@
-//! Machines and their processes, moves under way, regions.
+//! Cluster page: machines and their processes, running operators, and regions.
 
 use std::collections::BTreeMap;
 
@@ -15,6 +15,9 @@ use crate::{keys, units};
 
 const REGIONS_PER_PAGE: i32 = 100;
 
+/// # Errors
+///
+/// Fails if PD cannot be queried.
 pub async fn page(visit: &Visit) -> Result<Markup> {
     let (client, schema) = (&visit.console.instance.client, visit.console.instance.catalog.snapshot());
     let from = match visit.choices.show.parse().ok().and_then(RegionId::if_set) {
@@ -35,7 +38,7 @@ pub async fn page(visit: &Visit) -> Result<Markup> {
                 td {
                     @for peer in &known.region.peers {
                         @let leads = known.leader.is_some_and(|leader| leader.id() == peer.id());
-                        span.chip.leads[leads] { "store " (peer.store_id) @if leads { ", leads" } }
+                        span.chip.leads[leads] { "store " (peer.store_id) @if leads { ", leader" } }
                     }
                 }
             }
@@ -51,10 +54,10 @@ pub async fn page(visit: &Visit) -> Result<Markup> {
                 section.card { h2 { (machine) } @for process in processes { .process { (process) } } }
             }
         }
-        h2 { "Moves under way" }
-        (table("Moves", &["Operator"], &html! { @for one in &map.moves { tr { td { (one) } } } }, "Everything is where it should be."))
+        h2 { "Running operators" }
+        (table("Operators", &["Operator"], &html! { @for one in &map.moves { tr { td { (one) } } } }, "No operators are running."))
         h2 { "Regions" }
-        (table("Regions", &["Region", "Begins at", "Replicas"], &rows, "None yet."))
+        (table("Regions", &["Region", "Start key", "Replicas"], &rows, "None yet."))
         @if let Some(next) = next { p { a href=(next.link("/cluster")) { "More regions" } } }
     })
 }
@@ -79,14 +82,14 @@ fn machines<'a>(map: &'a Map, servers: &'a [Entry]) -> BTreeMap<&'a str, Vec<Mar
         add(
             address,
             format!("Placement driver {name}"),
-            html! { @if at == 0 { span.chip.leads { "leads" } } },
+            html! { @if at == 0 { span.chip.leads { "leader" } } },
         );
     }
     for Store { store, status } in &map.stores {
         let [used, free] = [status.used_bytes, status.available_bytes];
         let state = html! {
             span.chip.(if store.state_name == "Up" { "well" } else { "problem" }) { (store.state_name) }
-            p { "Leads " (status.leader_count) " of its " (status.region_count) " regions" }
+            p { "Leader of " (status.leader_count) " of " (status.region_count) " regions" }
             @if free > 0 {
                 label.quiet { progress value=(used) max=(used + free) {} " " (units::bytes(used as f64)) " used, " (units::bytes(free as f64)) " free" }
             }
@@ -98,7 +101,7 @@ fn machines<'a>(map: &'a Map, servers: &'a [Entry]) -> BTreeMap<&'a str, Vec<Mar
 
 fn bound(pd_key: &[u8], schema: &InfoSchema) -> String {
     let key = codec::decode_bytes_exact(pd_key).unwrap_or_default();
-    // A table's very beginning counts for its rows.
+    // A bare table prefix is attributed to the table's rows.
     let (owner, row) = (keys::split(&[&key[..], b"_r"].concat()).0, keys::row_number(&key, schema));
     match row {
         _ if pd_key.is_empty() => "the first key".to_owned(),

@@ -1,4 +1,4 @@
-//! Keys over time.
+//! Heat map page: key accesses over time.
 
 use maud::{Markup, html};
 use rutile_client::Feature;
@@ -10,9 +10,12 @@ use crate::history::SLOTS;
 use crate::key_samples::Spot;
 use crate::{charts, keys, units};
 
-/// A key with such a part of its table's uses is named.
+/// A key with at least this share of its table's accesses is labeled.
 const HOT: f64 = 0.1;
 
+/// # Errors
+///
+/// Fails if the history cannot be read.
 pub async fn page(visit: &Visit) -> Result<Markup> {
     let ((period, samples), instance) = (visit.history().await?, &visit.console.instance);
     let (shown, weight): (&str, fn(&Spot) -> u64) = match visit.choices.show.as_str() {
@@ -25,13 +28,13 @@ pub async fn page(visit: &Visit) -> Result<Markup> {
     Ok(html! {
         .bar {
             (visit.periods(period))
-            (visit.switch("Uses", &["both", "reads", "writes"], shown, |choices| &mut choices.show))
+            (visit.switch("Access type", &["both", "reads", "writes"], shown, |choices| &mut choices.show))
             span.quiet { "0 " span.scale {} " " (units::count(top)) " keys per second" }
         }
         @if !instance.client.has(Feature::KeySamples) {
-            p.quiet { "These stores do not tell which keys are used." }
+            p.quiet { "These stores do not report key access samples." }
         } @else if strips.is_empty() {
-            p.quiet { "No table was used in this time. The map grows every ten seconds." }
+            p.quiet { "No table was accessed in this period. The map is updated every ten seconds." }
         } @else {
             .card.heat {
                 @for strip in &strips {
@@ -48,7 +51,7 @@ pub async fn page(visit: &Visit) -> Result<Markup> {
                 span {}
                 .axis.quiet { @for slot in [0, SLOTS / 3, SLOTS / 3 * 2, SLOTS] { span { (period.label(period.first_slot() + slot)) } } }
             }
-            p.quiet { "Keys ascend downwards. A bright line is a hot spot; a diagonal is a key that grows with time. A scan counts where it begins." }
+            p.quiet { "Keys ascend downwards. A bright line is a hot spot; a diagonal is a key that grows with time. A scan is counted at its start key." }
         }
     })
 }

@@ -1,4 +1,4 @@
-//! Schema changes, imports, backups and restores.
+//! Jobs page: schema changes, imports, backups and restores.
 
 use maud::{Markup, html};
 use rutile_catalog::meta;
@@ -11,7 +11,7 @@ use super::{Visit, table};
 use crate::units;
 
 const SHOWN_MAX: usize = 30;
-const TITLES: [&str; 6] = ["Kind", "Of", "State", "Done", "Time left", "Begun (UTC)"];
+const TITLES: [&str; 6] = ["Type", "Target", "State", "Progress", "Time left", "Started (UTC)"];
 const TIME: &str = "%Y-%m-%d %H:%M:%S";
 
 fn row(
@@ -32,6 +32,9 @@ fn row(
     }
 }
 
+/// # Errors
+///
+/// Fails if the jobs cannot be read from the cluster.
 pub async fn page(visit: &Visit) -> Result<Markup> {
     let client = &visit.console.instance.client;
     let snapshot = client.snapshot(client.timestamp().await?);
@@ -72,7 +75,7 @@ pub async fn page(visit: &Visit) -> Result<Markup> {
         h2 { "Imports, backups and restores" }
         (table("Imports, backups and restores", &TITLES, &tasks, "None so far."))
         h2 { "Continuous backups" }
-        (table("Continuous backups", &["Of", "Safe until (UTC)", "State"], &logs, "None: BACKUP DATABASE * TO '…' CONTINUOUS begins one."))
+        (table("Continuous backups", &["Target", "Checkpoint (UTC)", "State"], &logs, "None. Start one with BACKUP DATABASE * TO '…' CONTINUOUS."))
         h2 { "Schema changes" }
         (table("Schema changes", &TITLES, &changes, "None so far."))
     })

@@ -1,4 +1,4 @@
-//! The pages, and what they have in common.
+//! Routing, layout and helpers shared by the console pages.
 
 mod cluster;
 mod heat;
@@ -59,12 +59,12 @@ pub fn router(console: Arc<Console>) -> Router {
         .with_state(console)
 }
 
-/// Where the browser believes to be.
+/// Returns the authority that the browser addressed.
 fn site(uri: &Uri, headers: &HeaderMap) -> Option<Authority> {
     uri.authority().cloned().or_else(|| headers.get(header::HOST)?.to_str().ok()?.parse().ok())
 }
 
-/// Other sites can neither post forms here nor show these pages.
+/// Middleware that rejects cross-site form posts (CSRF) and forbids framing and caching.
 async fn guard(request: Request, next: Next) -> Response {
     let headers = request.headers();
     let told = |name| headers.get(name).map(|value| value.to_str().unwrap_or_default());
@@ -75,7 +75,7 @@ async fn guard(request: Request, next: Next) -> Response {
         }),
     };
     if request.method() == Method::POST && !is_own {
-        return (StatusCode::FORBIDDEN, "this form is of another site").into_response();
+        return (StatusCode::FORBIDDEN, "cross-site form submission rejected").into_response();
     }
     let mut response = next.run(request).await;
     response.headers_mut().insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY));
@@ -83,7 +83,7 @@ async fn guard(request: Request, next: Next) -> Response {
     response
 }
 
-/// What stands behind `?`.
+/// Query string parameters of a page.
 #[derive(Clone, Default, Deserialize)]
 #[serde(default)]
 struct Choices {
@@ -102,7 +102,7 @@ impl Choices {
     }
 }
 
-/// A request of somebody who has logged in.
+/// A page request from an authenticated user.
 struct Visit {
     console: Arc<Console>,
     visitor: Visitor,
@@ -123,7 +123,8 @@ impl FromRequestParts<Arc<Console>> for Visit {
 }
 
 impl Visit {
-    /// Of the period that was chosen; else of the last hours, or minutes while there are no hours yet.
+    /// Returns the history of the selected period. The default is 3 hours, or 15 minutes if there is no older
+    /// data yet.
     async fn history(&self) -> Result<(Period, Vec<Sample>)> {
         let (client, [minutes, hours, ..]) = (&self.console.instance.client, PERIODS);
         let chosen = PERIODS.into_iter().find(|period| period.name == self.choices.period);
@@ -135,7 +136,7 @@ impl Visit {
         }
     }
 
-    /// Links to this page with one choice changed.
+    /// Renders links to this page that each set one query parameter to another value.
     fn switch(
         &self,
         label: &str,
@@ -162,14 +163,14 @@ impl Visit {
     async fn page(&self, content: impl Future<Output = Result<Markup>>) -> Response {
         let content = tokio::time::timeout(TIMEOUT, content)
             .await
-            .map_err(|_| "The cluster does not answer.".to_owned())
+            .map_err(|_| "The cluster is not responding.".to_owned())
             .and_then(|made| made.map_err(|error| error.to_string()));
         let status = if content.is_ok() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
         let title = PAGES.iter().find(|(path, _)| *path == self.path).map_or("", |(_, title)| title);
         let is_live = !self.choices.live.is_empty();
         let other = Choices { live: if is_live { "" } else { "on" }.to_owned(), ..self.choices.clone() };
         let body = html! {
-            a.skip href="#main" { "Skip to the content" }
+            a.skip href="#main" { "Skip to content" }
             header {
                 strong { "Rutile" }
                 nav aria-label="Pages" {
@@ -177,7 +178,7 @@ impl Visit {
                         a href=(self.choices.link(path)) aria-current=[(path == self.path).then_some("page")] { (title) }
                     }
                 }
-                a href=(other.link(&self.path)) { @if is_live { "Stop updating" } @else { "Keep updating" } }
+                a href=(other.link(&self.path)) { @if is_live { "Stop auto-refresh" } @else { "Auto-refresh" } }
                 form method="post" action="/logout" { button { "Log out " (self.visitor.user) } }
             }
             main #main {
@@ -210,7 +211,7 @@ fn document(title: &str, is_live: bool, body: &Markup) -> Html<String> {
     Html(all.into_string())
 }
 
-/// It scrolls by itself where the screen is narrow; `none` stands in the place of one without rows.
+/// Renders a table that scrolls horizontally on narrow screens. Shows `none` instead if there are no rows.
 fn table(label: &str, titles: &[&str], rows: &Markup, none: &str) -> Markup {
     html! {
         @if rows.0.is_empty() { p.quiet { (none) } } @else {

@@ -1,4 +1,4 @@
-//! Is it well?
+//! Overview page: cluster health and key metrics.
 
 use maud::{Markup, html};
 use rutile_error::Result;
@@ -15,18 +15,21 @@ const CHARTS: [(&str, fn(&Sample) -> Option<f64>, fn(f64) -> String); 6] = [
     ("Latency, 99th percentile", |sample| sample.quantile(0.99), units::seconds),
     ("Errors per second", |sample| Some(sample.per_second(sample.all.errors)), units::count),
     ("Space used", |sample| Some(sample.used_bytes? as f64), units::bytes),
-    ("Regions that lack a replica", |sample| Some(sample.regions_lacking_replicas? as f64), units::count),
+    ("Under-replicated regions", |sample| Some(sample.regions_lacking_replicas? as f64), units::count),
 ];
 const FINDINGS_MAX: usize = 30;
 
+/// # Errors
+///
+/// Currently never fails: errors are shown as findings.
 pub async fn page(visit: &Visit) -> Result<Markup> {
-    // What is wrong is told even if the history cannot be read.
+    // Show the findings even if the history cannot be read.
     let (survey, history) = tokio::join!(visit.console.recent_survey(), briefly(visit.history()));
     let (found, stores) = (findings::of(&survey), &survey.map.stores);
     let (class, verdict) = match found.first().map(|worst| worst.level) {
-        None => ("well", "All is well"),
-        Some(Level::Warning) => ("warning", "It works, but see to this"),
-        Some(Level::Problem) => ("problem", "It needs help"),
+        None => ("well", "Healthy"),
+        Some(Level::Warning) => ("warning", "Needs attention"),
+        Some(Level::Problem) => ("problem", "Unhealthy"),
     };
     let up = stores.iter().filter(|store| store.store.state_name == "Up").count();
     let free_bytes: u64 = stores.iter().map(|store| store.status.available_bytes).sum();

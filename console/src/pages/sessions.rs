@@ -1,4 +1,4 @@
-//! What runs now, who waits for whom, and a way to end it.
+//! Sessions page: running statements, open transactions and lock waits, with buttons to kill them.
 
 use axum::Form;
 use axum::http::StatusCode;
@@ -23,6 +23,9 @@ async fn waits_at(address: String) -> Result<Vec<WaitForEntry>, axum::BoxError> 
     Ok(store.get_lock_wait_info(GetLockWaitInfoRequest::default()).await?.into_inner().entries)
 }
 
+/// # Errors
+///
+/// Currently never fails: stores and servers that do not respond are skipped.
 pub async fn page(visit: &Visit) -> Result<Markup> {
     let (instance, may_end) = (&visit.console.instance, visit.visitor.access.check_server(ENDING).is_ok());
     let stores = briefly(instance.client.pd().all_stores()).await.unwrap_or_default();
@@ -42,7 +45,7 @@ pub async fn page(visit: &Visit) -> Result<Markup> {
                 td { (session.seconds) }
                 td {
                     @if let Some(statement) = &session.statement { code { (statement) } br; span.quiet { (session.state) } }
-                    @else { span.quiet { "idle within a transaction" } }
+                    @else { span.quiet { "idle in transaction" } }
                 }
                 td {
                     @if let Some(wait) = waits.iter().find(|wait| Some(wait.txn) == session.transaction) {
@@ -62,8 +65,8 @@ pub async fn page(visit: &Visit) -> Result<Markup> {
         }
     };
     Ok(html! {
-        p.quiet { "Statements and open transactions; those of other SQL servers from their first full second on." }
-        (table("Sessions", &["Connection", "Seconds", "Runs", "Locks", "End"], &rows, "Nothing runs."))
+        p.quiet { "Running statements and open transactions. Those on other SQL servers appear after one second." }
+        (table("Sessions", &["Connection", "Seconds", "Statement", "Locks", "Actions"], &rows, "No active sessions."))
     })
 }
 
@@ -72,12 +75,13 @@ fn buttons(server: &Entry, session: &Session) -> Markup {
         form method="post" action="/sessions" {
             input type="hidden" name="server" value=(server.id);
             input type="hidden" name="connection" value=(session.id);
-            @if session.statement.is_some() { button name="whole" value="false" { "End statement" } " " }
-            button name="whole" value="true" { "End connection" }
+            @if session.statement.is_some() { button name="whole" value="false" { "Kill query" } " " }
+            button name="whole" value="true" { "Kill connection" }
         }
     }
 }
 
+/// Handles a kill request and writes it to the audit log.
 pub async fn end(visit: Visit, Form(end): Form<End>) -> Response {
     let (instance, visitor) = (&visit.console.instance, &visit.visitor);
     let done = async {

@@ -1,4 +1,4 @@
-//! Statements by what they cost, with their plans.
+//! Statements page: the top statements by total time, with their plans.
 
 use std::collections::BTreeMap;
 
@@ -14,6 +14,9 @@ use crate::units;
 
 const SHOWN_MAX: usize = 25;
 
+/// # Errors
+///
+/// Fails if the history cannot be read.
 pub async fn page(visit: &Visit) -> Result<Markup> {
     let ((period, samples), client) = (visit.history().await?, &visit.console.instance.client);
     let mut costs: BTreeMap<u64, Cost> = BTreeMap::new();
@@ -29,17 +32,17 @@ pub async fn page(visit: &Visit) -> Result<Markup> {
         Some((meta::decode::<Description>(&[], found.get(&Description::key(*id)[..])?).ok()?, cost))
     });
     Ok(html! {
-        .bar { (visit.periods(period)) span.quiet { "By the time they took, on all SQL servers." } }
-        @if costs.is_empty() { p.quiet { "No statement ran in this time. They are added every ten seconds." } }
+        .bar { (visit.periods(period)) span.quiet { "Sorted by total time across all SQL servers." } }
+        @if costs.is_empty() { p.quiet { "No statements ran in this period. The list is updated every ten seconds." } }
         @for (at, (statement, cost)) in described.enumerate() {
             details.card open[at == 0] {
                 summary {
                     code { (statement.text) }
                     span.facts {
-                        progress aria-label="Part of all time" value=(cost.micros) max=(all_micros) {}
-                        span { b { (units::seconds(cost.micros as f64 / 1e6)) } " in all" }
-                        span { b { (units::count(cost.count as f64)) } " times" }
-                        span { b { (units::seconds(cost.micros as f64 / 1e6 / cost.count as f64)) } " each" }
+                        progress aria-label="Share of total time" value=(cost.micros) max=(all_micros) {}
+                        span { b { (units::seconds(cost.micros as f64 / 1e6)) } " total" }
+                        span { b { (units::count(cost.count as f64)) } " executions" }
+                        span { b { (units::seconds(cost.micros as f64 / 1e6 / cost.count as f64)) } " average" }
                         span { b { (units::count(cost.rows as f64 / cost.count as f64)) } " rows read" }
                         @if cost.errors > 0 { span.problem { (cost.errors) " failed" } }
                         @if !statement.database.is_empty() { span { "in " (statement.database) } }
@@ -55,12 +58,12 @@ pub async fn page(visit: &Visit) -> Result<Markup> {
 fn plans(plans: &[PlanSample]) -> Markup {
     let each = |plan: &PlanSample| plan.time.as_secs_f64() / plan.count as f64;
     html! {
-        @if plans.is_empty() { p.quiet { "It has no plan." } }
+        @if plans.is_empty() { p.quiet { "No plan." } }
         .grid {
             @for (at, plan) in plans.iter().enumerate() {
                 div {
                     p {
-                        b { @if at == 0 { "Its plan" } @else if each(plan) > each(&plans[0]) { "A slower one" } @else { "A faster one" } }
+                        b { @if at == 0 { "Current plan" } @else if each(plan) > each(&plans[0]) { "Slower plan" } @else { "Faster plan" } }
                         span.quiet { " " (units::seconds(each(plan))) ", seen " (units::time(plan.seen_ms / 1000, "%a %H:%M")) }
                     }
                     pre.scrolls { (plan.outline) }

@@ -1,4 +1,4 @@
-//! How long to pause before the next try, and when to give up.
+//! Exponential backoff with jitter and a total budget, like `Backoffer` in TiKV's client-go.
 
 use std::time::Duration;
 
@@ -6,28 +6,28 @@ use rand::Rng;
 
 use crate::error::{Error, Result};
 
-/// Why a request is tried again.
+/// The reason for a retry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BackoffKind {
     /// The region moved, split, or has no leader yet.
     RegionMiss,
-    /// The store told who leads: the first repetition is free.
+    /// The store named the new leader. The first retry has no delay.
     UpdateLeader,
-    /// The store asks for patience.
+    /// The store is overloaded.
     ServerBusy,
     /// The store cannot be reached.
     Rpc,
-    /// Another transaction's lock.
+    /// The key is locked by another transaction.
     TxnLock,
 }
 
 const KINDS: usize = 5;
 
 impl BackoffKind {
-    /// First pause and longest pause in milliseconds.
+    /// Returns the initial and maximum delay in milliseconds.
     const fn bounds_ms(self) -> (u64, u64) {
         match self {
-            // An election takes a second or two: whoever waits for one shall notice its end soon.
+            // An election takes a second or two. A low cap lets the client notice its end quickly.
             BackoffKind::RegionMiss => (2, 200),
             BackoffKind::UpdateLeader => (0, 50),
             BackoffKind::ServerBusy => (20, 2000),
@@ -37,7 +37,7 @@ impl BackoffKind {
     }
 }
 
-/// The pauses of one operation, within a budget.
+/// Retry state of one operation, with a budget for the total delay.
 #[derive(Clone, Debug)]
 pub struct Backoff {
     budget_ms_left: u64,
@@ -46,36 +46,38 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// Budget of reads.
+    /// Backoff budget for reads.
     pub const READ_MS: u64 = 20_000;
-    /// Budget of writes, commits and rollbacks.
+    /// Backoff budget for writes, commits and rollbacks.
     pub const WRITE_MS: u64 = 40_000;
 
-    /// Pauses of `budget_ms` in all.
+    /// Creates a backoff whose delays total at most `budget_ms`.
     #[must_use]
     pub fn new(budget_ms: u64) -> Self {
         Backoff { budget_ms_left: budget_ms, attempts: [0; KINDS], maybe_executed: false }
     }
 
-    /// Whether a request of this operation may have been executed although its answer was lost.
+    /// Returns whether a request of this operation may have been executed although its response was lost.
     #[must_use]
     pub fn maybe_executed(&self) -> bool {
         self.maybe_executed
     }
 
-    /// Pauses no longer than until then, however long the tries in between have taken.
+    /// Sets the remaining budget to the time left until `deadline`, so that time spent in attempts also
+    /// counts.
     pub fn end_at(&mut self, deadline: std::time::Instant) {
         self.budget_ms_left =
             deadline.saturating_duration_since(std::time::Instant::now()).as_millis() as u64;
     }
 
-    /// Remembers that an answer was lost.
+    /// Records that a response was lost.
     pub fn set_maybe_executed(&mut self) {
         self.maybe_executed = true;
     }
 
-    /// The next pause in milliseconds, taken from the budget: doubling up to the kind's bound, with jitter; at least
-    /// `hint_ms`. `None` when the budget is used up.
+    /// Returns the next delay in milliseconds and deducts it from the budget, or `None` if the budget is
+    /// exhausted. Delays double up to the kind's maximum, with jitter, and are at least `hint_ms` if the
+    /// budget allows.
     pub fn next_delay_ms(&mut self, kind: BackoffKind, hint_ms: u64) -> Option<u64> {
         if self.budget_ms_left == 0 {
             return None;
@@ -94,12 +96,20 @@ impl Backoff {
         Some(delay)
     }
 
-    /// Pauses, or fails with `error` when the budget is used up.
+    /// Sleeps for the next delay.
+    ///
+    /// # Errors
+    ///
+    /// Returns `error` if the budget is exhausted.
     pub async fn wait(&mut self, kind: BackoffKind, error: Error) -> Result<()> {
         self.wait_at_least(kind, 0, error).await
     }
 
-    /// Pauses at least `hint_ms`, or fails with `error` when the budget is used up.
+    /// Sleeps for the next delay, or for `hint_ms` if that is longer.
+    ///
+    /// # Errors
+    ///
+    /// Returns `error` if the budget is exhausted.
     pub async fn wait_at_least(&mut self, kind: BackoffKind, hint_ms: u64, error: Error) -> Result<()> {
         match self.next_delay_ms(kind, hint_ms) {
             Some(0) => tokio::task::yield_now().await,

@@ -1,10 +1,12 @@
-//! One BatchCommands stream to a store: concurrent requests share messages, answers come back by id in any order.
+//! A BatchCommands stream to one store. Concurrent requests share messages, and responses are matched by id
+//! in any order.
 //!
-//! A request is in one of three states when the stream breaks: not yet written (certainly not executed), written (its
-//! result is unknown), or answered. A stream that broke stays broken; the owner opens another on a new connection.
+//! When the stream breaks, each request is either unsent (definitely not executed), sent (result unknown) or
+//! complete. A broken stream is never repaired; its owner opens a new one on a new connection.
 //!
-//! Both ends of a stream keep buffers as large as its largest message. So a stream that has carried a very large one is worn: the owner
-//! opens another for what comes next, and this one ends with its last answer.
+//! Both ends retain buffers as large as the largest message. A stream that has carried a very large message
+//! is therefore retired: the owner opens a new stream for later requests, and the old one closes after its
+//! last response.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -14,8 +16,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use prost::Message as _;
 use rutile_proto::tikvpb::batch_commands_request::Request;
-use rutile_proto::tikvpb::batch_commands_request::request::Cmd as Ask;
-use rutile_proto::tikvpb::batch_commands_response::response::Cmd as Answer;
+use rutile_proto::tikvpb::batch_commands_request::request::Cmd as RequestCmd;
+use rutile_proto::tikvpb::batch_commands_response::response::Cmd as ResponseCmd;
 use rutile_proto::tikvpb::tikv_client::TikvClient;
 use rutile_proto::tikvpb::{BatchCommandsRequest, BatchCommandsResponse};
 use tokio::sync::{mpsc, oneshot};
@@ -25,37 +27,37 @@ use tonic::transport::Channel;
 use crate::error::TransportError;
 use crate::transport::{StoreRequest, StoreResponse};
 
-/// Requests of one message.
+/// Maximum number of requests per message.
 const REQUESTS_PER_MESSAGE_MAX: usize = 128;
-/// A message that has grown to this size takes no further request.
+/// Size at which a message accepts no more requests.
 const MESSAGE_SIZE_BYTES_MAX: usize = 4 << 20;
-/// A larger message leaves the stream worn.
+/// Message size above which the stream is retired.
 const KEPT_BUFFER_BYTES_MAX: usize = 16 << 20;
-/// Requests waiting to be written; beyond it callers wait.
+/// Capacity of the request queue. Callers wait when it is full.
 const QUEUE_MAX: usize = 1024;
-/// Messages handed to the connection but not yet written.
+/// Maximum number of messages queued on the connection but not yet written.
 const MESSAGES_MAX: usize = 4;
 
-type Waiter = oneshot::Sender<Result<Answer, TransportError>>;
+type Waiter = oneshot::Sender<Result<ResponseCmd, TransportError>>;
 
-/// Who waits, until the stream breaks.
+/// The pending requests and the health of the stream.
 #[derive(Default)]
 struct Waiting {
     by_id: HashMap<u64, Waiter>,
-    /// Why the stream broke.
+    /// The error that broke the stream, if any.
     broken: Option<String>,
-    /// It has carried a very large message.
+    /// Whether the stream has carried a very large message and should be replaced.
     worn: bool,
 }
 
-/// An open stream. Dropping it lets requests under way finish.
+/// An open stream. In-flight requests complete even if it is dropped.
 pub(crate) struct BatchStream {
-    queue: mpsc::Sender<(u64, Ask)>,
+    queue: mpsc::Sender<(u64, RequestCmd)>,
     waiting: Arc<Mutex<Waiting>>,
     next_id: AtomicU64,
 }
 
-/// Forgets a request whose caller is gone.
+/// Removes a request from the pending map when its caller finishes or is cancelled.
 struct Forget<'a> {
     stream: &'a BatchStream,
     id: u64,
@@ -68,7 +70,7 @@ impl Drop for Forget<'_> {
 }
 
 impl BatchStream {
-    /// Opens a stream on a connection; a failure shows at the first call.
+    /// Opens a stream on a connection. A failure is reported by the first call.
     pub fn open(client: TikvClient<Channel>) -> Self {
         let (queue, requests) = mpsc::channel(QUEUE_MAX);
         let (messages, outgoing) = mpsc::channel(MESSAGES_MAX);
@@ -78,18 +80,23 @@ impl BatchStream {
         BatchStream { queue, waiting, next_id: AtomicU64::new(1) }
     }
 
-    /// Whether calls can no longer succeed.
+    /// Returns whether the stream is broken, so that no call can succeed.
     pub fn is_broken(&self) -> bool {
         self.waiting.lock().broken.is_some()
     }
 
-    /// Whether another stream should take its place.
+    /// Returns whether the stream should be replaced to free its buffers.
     pub fn is_worn(&self) -> bool {
         self.waiting.lock().worn
     }
 
-    /// One request and its answer. Dropping the future leaves the request running in the store.
-    pub async fn call(&self, ask: Ask, timeout: Duration) -> Result<Answer, TransportError> {
+    /// Sends a request and waits for its response. Dropping the future does not cancel the request in the
+    /// store.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the stream is broken or closed, or the timeout expires.
+    pub async fn call(&self, ask: RequestCmd, timeout: Duration) -> Result<ResponseCmd, TransportError> {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let (waiter, answer) = oneshot::channel();
         {
@@ -106,14 +113,14 @@ impl BatchStream {
         match tokio::time::timeout(timeout, answer).await {
             Ok(Ok(result)) => result,
             Ok(Err(_)) => Err(TransportError::unknown("the stream to the store is closed")),
-            Err(_) => Err(TransportError::unknown(format!("no answer of the store in {timeout:?}"))),
+            Err(_) => Err(TransportError::unknown(format!("no response from the store within {timeout:?}"))),
         }
     }
 }
 
-/// Puts requests that come together into one message.
+/// Packs queued requests into batch messages.
 async fn write_messages(
-    mut requests: mpsc::Receiver<(u64, Ask)>,
+    mut requests: mpsc::Receiver<(u64, RequestCmd)>,
     messages: mpsc::Sender<BatchCommandsRequest>,
     waiting: Arc<Mutex<Waiting>>,
 ) {
@@ -134,7 +141,7 @@ async fn write_messages(
             waiting.lock().worn = true;
         }
         if let Err(unsent) = messages.send(message).await {
-            // The connection never saw these.
+            // These requests never reached the connection.
             let mut waiting = waiting.lock();
             let reason =
                 waiting.broken.clone().unwrap_or_else(|| "the stream to the store is closed".to_owned());
@@ -147,7 +154,7 @@ async fn write_messages(
     }
 }
 
-/// Hands answers to their waiters until the stream ends; then fails everybody who still waits.
+/// Delivers responses to their waiters until the stream ends, then fails all remaining waiters.
 async fn read_answers(
     mut client: TikvClient<Channel>,
     outgoing: mpsc::Receiver<BatchCommandsRequest>,
@@ -178,28 +185,29 @@ fn hand_out(message: BatchCommandsResponse, waiting: &Mutex<Waiting>) {
     let mut waiting = waiting.lock();
     waiting.worn |= large;
     for (id, response) in message.request_ids.into_iter().zip(message.responses) {
-        // Nobody waits for an answer that came too late.
+        // The caller has timed out or was cancelled.
         let Some(waiter) = waiting.by_id.remove(&id) else { continue };
         let _ =
-            waiter.send(response.cmd.ok_or_else(|| TransportError::unknown("an empty answer of the store")));
+            waiter.send(response.cmd.ok_or_else(|| TransportError::unknown("empty response from the store")));
     }
 }
 
 macro_rules! batched {
     ($($variant:ident),* $(,)?) => {
-        /// The request in its form for the stream; those that only exist as calls of their own come back.
+        /// Converts a request to its BatchCommands form, or returns it unchanged as `Err` if it is only
+        /// available as a unary RPC.
         #[allow(clippy::result_large_err)]
-        pub(crate) fn to_batched(request: StoreRequest) -> Result<Ask, StoreRequest> {
+        pub(crate) fn to_batched(request: StoreRequest) -> Result<RequestCmd, StoreRequest> {
             match request {
-                $(StoreRequest::$variant(request) => Ok(Ask::$variant(Box::new(request))),)*
+                $(StoreRequest::$variant(request) => Ok(RequestCmd::$variant(Box::new(request))),)*
                 other => Err(other),
             }
         }
 
-        /// `None` for an answer of another kind than any request of this client.
-        pub(crate) fn from_batched(answer: Answer) -> Option<StoreResponse> {
+        /// Converts a BatchCommands response, or returns `None` for a kind that this client never requests.
+        pub(crate) fn from_batched(answer: ResponseCmd) -> Option<StoreResponse> {
             match answer {
-                $(Answer::$variant(answer) => Some(StoreResponse::$variant(*answer)),)*
+                $(ResponseCmd::$variant(answer) => Some(StoreResponse::$variant(*answer)),)*
                 _ => None,
             }
         }

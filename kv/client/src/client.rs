@@ -1,4 +1,4 @@
-//! The client: one per process and cluster.
+//! The client entry point. A process normally has one per cluster.
 
 use std::sync::Arc;
 
@@ -29,24 +29,29 @@ pub struct Client {
 }
 
 impl Client {
-    /// A client over a transport.
+    /// Creates a client on top of a transport.
     #[must_use]
     pub fn new(transport: Arc<dyn Transport>) -> Self {
         Client { core: Arc::new(TxnCore::new(Arc::new(Cluster::new(transport)))) }
     }
 
-    /// Connects over gRPC, given addresses of placement drivers (`host:port`).
+    /// Connects over gRPC, given PD addresses as `host:port`.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Error::Pd` if no PD member responds with a cluster id.
     pub async fn connect(endpoints: &[String]) -> Result<Self> {
         Ok(Client::new(GrpcTransport::connect(endpoints).await?))
     }
 
-    /// A client of the same cluster with connections of its own: nothing that others do stands before it.
+    /// Returns a client for the same cluster with its own connections, so that its requests never queue
+    /// behind others.
     #[must_use]
     pub fn apart(&self) -> Client {
         self.core.cluster.transport().apart().map_or_else(|| self.clone(), Client::new)
     }
 
-    /// A client of the same cluster, except that keys of this range are its own: see [`PrivateKeys`].
+    /// Returns a client for the same cluster that stores the keys of `range` locally. See [`PrivateKeys`].
     #[must_use]
     pub fn with_private_range(&self, range: KeyRange) -> (Client, Arc<PrivateKeys>) {
         let private = Arc::new(PrivateKeys::new(range));
@@ -61,22 +66,27 @@ impl Client {
         (Client { core: Arc::new(core) }, private)
     }
 
-    /// The cluster.
+    /// Returns the cluster id.
     #[must_use]
     pub fn cluster_id(&self) -> ClusterId {
         self.core.cluster.id()
     }
 
-    /// The placement driver.
+    /// Returns the PD client.
     #[must_use]
     pub fn pd(&self) -> &PdClient {
         self.core.cluster.pd()
     }
 
-    /// Finds out which release all members have. Until then they are taken for Rutile's first.
+    /// Fetches and caches the oldest release in the cluster. Before the first call, Rutile's first release is
+    /// assumed.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Error::Pd` if PD stays unreachable or rejects the request.
     pub async fn learn_release(&self) -> Result<Release> {
         let stores = self.pd().all_stores().await?;
-        // PD keeps none, and its stores may be of any make.
+        // TiKV's PD stores no cluster release, and the stores may be Rutile or TiKV.
         let kept = Release::parse(&self.pd().members().await?.cluster_release);
         let oldest = stores.iter().map(|store| Release::of_store(&store.version)).chain(kept).min();
         let oldest = oldest.unwrap_or(Release::FOREIGN);
@@ -84,13 +94,17 @@ impl Client {
         Ok(oldest)
     }
 
-    /// Whether all members know something, as of the last [`Client::learn_release`].
+    /// Returns whether the whole cluster supports a feature, as of the last [`Client::refresh_release`].
     #[must_use]
     pub fn has(&self, feature: Feature) -> bool {
         self.core.has(feature)
     }
 
-    /// Which keys of a store were used since somebody asked last.
+    /// Takes the samples of keys accessed on a store since the previous call.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the store is unreachable or returns an unexpected response.
     pub async fn take_key_samples(&self, store: StoreId) -> Result<Vec<KeySample>> {
         match self
             .core
@@ -100,47 +114,64 @@ impl Client {
             .await
         {
             Ok(StoreResponse::TakeKeySamples(answer)) => Ok(answer.samples),
-            Ok(_) => Err(Error::Protocol(format!("store {store} answered another request"))),
+            Ok(_) => Err(Error::Protocol(format!("store {store} returned a mismatched response"))),
             Err(error) => Err(Error::Store { store, message: error.message }),
         }
     }
 
-    /// A fresh timestamp, larger than any given out before.
+    /// Returns a new timestamp, larger than any allocated before.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Error::Pd` if PD stays unreachable.
     pub async fn timestamp(&self) -> Result<Timestamp> {
         self.core.cluster.timestamp().await
     }
 
-    /// The committed data as of `ts`; `Timestamp::MAX` reads the newest version of single keys.
+    /// Returns a snapshot of the committed data at `ts`. With `Timestamp::MAX`, point gets read the latest
+    /// version.
     #[must_use]
     pub fn snapshot(&self, ts: Timestamp) -> Snapshot {
         Snapshot::open(self.core.clone(), ts)
     }
 
-    /// The oldest timestamp that a transaction or snapshot of this client reads at.
+    /// Returns the oldest timestamp of this client's open transactions and snapshots.
     #[must_use]
     pub fn oldest_open_ts(&self) -> Option<Timestamp> {
         self.core.open.oldest()
     }
 
-    /// Finishes all transactions that began at or before `safe_point` and are gone: the first half of garbage
-    /// collection. Answers the safe point that this makes possible: `safe_point`, or a timestamp below the oldest of
-    /// them that still lives.
+    /// Resolves the locks of all abandoned transactions that started at or before `safe_point`. This is the
+    /// first phase of garbage collection. Returns the highest usable safe point: `safe_point`, or a timestamp
+    /// just below the oldest live transaction.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a region stays unavailable or a lock cannot be resolved.
     pub async fn finish_transactions(&self, safe_point: Timestamp) -> Result<Timestamp> {
         gc::finish_transactions(&self.core, safe_point).await
     }
 
     /// Begins a transaction.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Error::Pd` if the start timestamp cannot be obtained.
     pub async fn begin(&self, options: TxnOptions) -> Result<Transaction> {
         Transaction::begin(self.core.clone(), options).await
     }
 
-    /// Raw access.
+    /// Returns a client for the raw (non-transactional) API.
     #[must_use]
     pub fn raw(&self, options: RawOptions) -> RawClient {
         RawClient::new(self.core.cluster.clone(), options)
     }
 
-    /// The regions of a range, in key order, and the part of the range in each.
+    /// Returns the regions that cover a range, in key order, each with its part of the range.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a region cannot be located or has an invalid boundary.
     pub async fn regions(&self, range: &KeyRange) -> Result<Vec<(Arc<Region>, KeyRange)>> {
         let mut backoff = Backoff::new(Backoff::READ_MS);
         let mut parts = Vec::new();
@@ -150,7 +181,7 @@ impl Client {
             let bound = match region.end_key() {
                 end if end.is_empty() => Bytes::new(),
                 end => codec::decode_bytes_exact(end).map(Bytes::from).map_err(|_| {
-                    Error::Protocol(format!("region {} has a bound that is no key", region.id()))
+                    Error::Protocol(format!("region {} has a boundary that is not an encoded key", region.id()))
                 })?,
             };
             if bound.is_empty() || (!rest.end.is_empty() && rest.end <= bound) {
@@ -163,8 +194,13 @@ impl Client {
         Ok(parts)
     }
 
-    /// One call of pushed-down computation to a region. `None`: the region moved, look the ranges up again. Locks
-    /// in the answer are the caller's business (see [`Snapshot`]).
+    /// Sends one coprocessor request to a region. Returns `None` after a region error, in which case the
+    /// caller must locate the ranges again. The caller must also resolve any lock in the response; see
+    /// [`Snapshot`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if the backoff budget is exhausted or the region error is not retryable.
     pub async fn coprocessor(
         &self,
         region: &Arc<Region>,
@@ -177,7 +213,12 @@ impl Client {
         }
     }
 
-    /// All values that a key has had since `since`, as far as they are kept, newest first.
+    /// Returns all values committed for a key since `since` that have not been garbage collected, newest
+    /// first.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the region stays unavailable beyond the backoff budget or the store reports an error.
     pub async fn values_since(&self, key: &[u8], since: Timestamp) -> Result<Vec<Bytes>> {
         let request = MvccGetByKeyRequest { key: Bytes::copy_from_slice(key), ..Default::default() };
         let mut backoff = Backoff::new(Backoff::READ_MS);
@@ -194,7 +235,11 @@ impl Client {
         Ok(puts.map(value).collect())
     }
 
-    /// Makes `key` the first key of a region.
+    /// Splits a region so that `key` becomes the start key of a region.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the region stays unavailable beyond the backoff budget.
     pub async fn split_region(&self, key: &[u8]) -> Result<()> {
         let request =
             SplitRegionRequest { split_keys: vec![Bytes::copy_from_slice(key)], ..Default::default() };
@@ -202,8 +247,12 @@ impl Client {
         self.core.cluster.call(&txn_pd_key(key), &request, |_| (), &mut backoff).await.map(drop)
     }
 
-    /// Deletes every version of a range's keys on every store, at once and without transactions: for data that
-    /// nobody reads any more.
+    /// Deletes all versions in a range on every store, bypassing transactions. Use it only for data that is
+    /// no longer read.
+    ///
+    /// # Errors
+    ///
+    /// Fails if PD or any store is unreachable, or a store reports an error.
     pub async fn unsafe_destroy_range(&self, range: &KeyRange) -> Result<()> {
         for store in self.pd().all_stores().await? {
             let Some(id) = store.id().if_set() else { continue };
@@ -217,7 +266,7 @@ impl Client {
             let message = match call {
                 Ok(StoreResponse::UnsafeDestroyRange(answer)) if answer.error.is_empty() => continue,
                 Ok(StoreResponse::UnsafeDestroyRange(answer)) => answer.error,
-                Ok(_) => "answered another request".to_owned(),
+                Ok(_) => "mismatched response".to_owned(),
                 Err(error) => error.message,
             };
             return Err(Error::Store { store: id, message });

@@ -1,4 +1,4 @@
-//! What can go wrong between a client and the cluster.
+//! Client error types.
 
 use bytes::Bytes;
 use rutile_proto::ids::{RegionId, StoreId, Timestamp};
@@ -6,43 +6,43 @@ use rutile_proto::ids::{RegionId, StoreId, Timestamp};
 /// Result of a client call.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// A call that did not reach a server, or whose answer did not come back.
+/// A request did not reach the server, or its response was lost.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("{message}")]
 pub struct TransportError {
-    /// Text for a person.
+    /// Human-readable description.
     pub message: String,
-    /// Whether the server may have executed the request all the same.
+    /// Whether the server may have executed the request nevertheless.
     pub maybe_executed: bool,
 }
 
 impl TransportError {
-    /// The request certainly did not reach the server.
+    /// Creates an error for a request that definitely was not executed.
     pub fn not_sent(message: impl Into<String>) -> Self {
         TransportError { message: message.into(), maybe_executed: false }
     }
 
-    /// The request may have been executed.
+    /// Creates an error for a request that may have been executed.
     pub fn unknown(message: impl Into<String>) -> Self {
         TransportError { message: message.into(), maybe_executed: true }
     }
 }
 
-/// Errors of the client; each variant says what the caller can do.
+/// A client error. Each variant describes how the caller can react.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum Error {
-    /// The placement driver cannot be reached or refuses; try again later.
+    /// PD is unreachable or rejected the request; retry later.
     #[error("placement driver: {0}")]
     Pd(String),
-    /// A store cannot be reached; the client has used up its retries.
+    /// A store is unreachable and the retries are exhausted.
     #[error("store {store}: {message}")]
     Store {
-        /// Which store.
+        /// The store.
         store: StoreId,
-        /// Why.
+        /// The last error.
         message: String,
     },
-    /// No region could serve the key before the back-off budget ran out.
+    /// No region could serve the key within the backoff budget.
     #[error("region {} unavailable: {message}", describe(.region))]
     RegionUnavailable {
         /// The last region tried.
@@ -50,109 +50,110 @@ pub enum Error {
         /// The last region error.
         message: String,
     },
-    /// A store has too little room for the write; make room.
+    /// A store has too little disk space for the write.
     #[error("region {region} takes no writes: {message}")]
     DiskFull {
         /// The region.
         region: RegionId,
-        /// The store's text.
+        /// The store's message.
         message: String,
     },
-    /// The request is larger than a store accepts; write less at once.
+    /// The request exceeds the store's size limit; write less at a time.
     #[error("entry of {size_bytes} bytes is too large for region {}", describe(.region))]
     EntryTooLarge {
         /// The region.
         region: Option<RegionId>,
-        /// Size of the refused entry.
+        /// Size of the rejected entry.
         size_bytes: u64,
     },
     /// A newer version was committed after this transaction's snapshot; restart the transaction
     /// (optimistic) or the statement (pessimistic).
     #[error("write conflict: start_ts {start_ts}, conflict_commit_ts {conflict_commit_ts}: {reason}")]
     WriteConflict {
-        /// The key in conflict.
+        /// The conflicting key.
         key: Bytes,
-        /// This transaction.
+        /// Start timestamp of this transaction.
         start_ts: Timestamp,
-        /// Start of the transaction that won.
+        /// Start timestamp of the conflicting transaction.
         conflict_start_ts: Timestamp,
-        /// Its commit timestamp.
+        /// Commit timestamp of the conflicting transaction.
         conflict_commit_ts: Timestamp,
         /// The store's reason.
         reason: &'static str,
     },
-    /// What a serializable transaction has read was changed by another one before it could commit; restart it.
+    /// Another transaction changed data that this serializable transaction had read; restart the transaction.
     #[error("what the transaction has read has changed")]
     ReadsChanged {
-        /// A key that was read, or is new in a range that was.
+        /// A key that was read, or a new key in a range that was read.
         key: Bytes,
     },
-    /// Another transaction's lock blocked us until the back-off budget ran out.
+    /// Another transaction's lock blocked the request until the backoff budget was exhausted.
     #[error("key locked by start_ts {lock_ts}")]
     KeyIsLocked {
         /// The key.
         key: Bytes,
-        /// Start of the transaction that owns the lock.
+        /// Start timestamp of the lock's owner.
         lock_ts: Timestamp,
     },
-    /// `LockWait::NoWait` met a lock.
-    #[error("key locked by start_ts {lock_ts}, and NOWAIT was asked for")]
+    /// A lock request with `LockWait::NoWait` found the key locked.
+    #[error("key locked by start_ts {lock_ts}, and NOWAIT is set")]
     LockNoWait {
         /// The key.
         key: Bytes,
-        /// Start of the transaction that owns the lock.
+        /// Start timestamp of the lock's owner.
         lock_ts: Timestamp,
     },
-    /// The lock was not released in time; the statement fails, the transaction lives on.
+    /// The lock was not released in time. The statement fails, but the transaction remains active.
     #[error("lock wait timeout")]
     LockWaitTimeout {
         /// The key.
         key: Bytes,
     },
-    /// Waiting would close a cycle; roll the transaction back.
+    /// Waiting would create a deadlock; roll the transaction back.
     #[error("deadlock: waiting for start_ts {lock_ts}")]
     Deadlock {
-        /// The key waited for.
+        /// The key being waited for.
         key: Bytes,
-        /// The transaction waited for.
+        /// Start timestamp of the transaction being waited for.
         lock_ts: Timestamp,
     },
-    /// An inserted key exists.
+    /// An inserted key already exists.
     #[error("key already exists")]
     AlreadyExists {
         /// The key.
         key: Bytes,
     },
-    /// It is not known whether the transaction was committed; never answer "failed" or "retry".
+    /// The transaction may or may not have committed. Callers must not report a failure or retry it.
     #[error("result of the commit is undetermined: {0}")]
     ResultUndetermined(String),
-    /// The transaction was rolled back by others (its locks expired); restart it.
+    /// Another transaction rolled this one back after its locks expired; restart it.
     #[error("transaction {start_ts} was aborted: {message}")]
     Aborted {
-        /// The transaction.
+        /// Start timestamp of the transaction.
         start_ts: Timestamp,
-        /// The store's text.
+        /// The store's message.
         message: String,
     },
-    /// The [`CommitGate`](crate::CommitGate) of the transaction did not let it pass; nothing was committed.
+    /// The transaction's [`CommitGate`](crate::CommitGate) rejected the commit timestamp; nothing was
+    /// committed.
     #[error("the transaction came too late to be committed")]
     CommitRefused,
-    /// The transaction is already committed or rolled back; a bug of the caller.
+    /// The transaction was already committed or rolled back, which is a bug in the caller.
     #[error("the transaction has ended")]
     TransactionEnded,
     /// A raw request failed in the store.
     #[error("raw: {0}")]
     Raw(String),
-    /// A pushed-down computation failed in the store.
+    /// A coprocessor request failed in the store.
     #[error("coprocessor: {0}")]
     Coprocessor(String),
-    /// The store answered something that the protocol does not allow.
+    /// The server's response violates the protocol.
     #[error("protocol: {0}")]
     Protocol(String),
 }
 
 impl Error {
-    /// Whether running the same transaction again from its start may succeed.
+    /// Returns whether retrying the whole transaction may succeed.
     #[must_use]
     pub fn is_retryable_transaction(&self) -> bool {
         matches!(

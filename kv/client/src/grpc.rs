@@ -1,5 +1,5 @@
-//! The transport over gRPC: finds the placement driver's leader, keeps one connection per store, with one
-//! BatchCommands stream on it, and one timestamp stream.
+//! The gRPC transport. It discovers the PD leader and maintains one TSO stream and a small pool of
+//! connections per store, each with a BatchCommands stream.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -34,26 +34,27 @@ use crate::error::{Error, Result, TransportError};
 use crate::transport::{PdRequest, PdResponse, StoreRequest, StoreResponse, Transport};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// A connection is asked for a sign of life so often,
+/// Interval between HTTP/2 keep-alive pings.
 const KEEP_ALIVE: Duration = Duration::from_secs(1);
-/// and given up after so long without one: by then another store may lead. No longer than that do requests hang on a store
-/// that is cut off.
+/// Time without a ping response after which a connection is closed. It bounds how long requests hang on a
+/// partitioned store, and by then another store may be the leader.
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 const PD_TIMEOUT: Duration = Duration::from_secs(2);
-/// A new cluster elects its first leader within it.
+/// Time allowed for a new cluster to elect its first PD leader.
 const ELECTION_MAX: Duration = Duration::from_secs(10);
-/// Within it a member says who leads.
+/// Timeout for asking a PD member who the leader is.
 const PD_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 const STORE_TIMEOUT: Duration = Duration::from_secs(60);
 const MESSAGE_SIZE_BYTES_MAX: usize = 1 << 30;
-/// One task writes and reads a connection, so a large machine has several to each store; more of them make smaller batches.
+/// CPUs per connection to a store. One task drives each connection, so large machines need several, although
+/// more connections mean smaller batches.
 const CORES_PER_LANE: usize = 4;
 const LANES_MAX: usize = 8;
 const TSO_QUEUE_MAX: usize = 1024;
 
 type TsoWaiter = oneshot::Sender<Result<Timestamp, TransportError>>;
 
-/// A connection to a store, and the stream on it that most requests use.
+/// A connection to a store, and its BatchCommands stream.
 struct Store {
     client: TikvClient<Channel>,
     imports: ImportSstClient<Channel>,
@@ -65,7 +66,7 @@ pub struct GrpcTransport {
     cluster_id: ClusterId,
     endpoints: Mutex<Vec<String>>,
     leader: tokio::sync::Mutex<Option<PdClient<Channel>>>,
-    /// To each store up to `lanes`, which take turns.
+    /// Up to `pool_size` connections per store, used round-robin.
     stores: DashMap<(StoreId, usize), Arc<Store>>,
     lanes: usize,
     turn: AtomicUsize,
@@ -73,7 +74,11 @@ pub struct GrpcTransport {
 }
 
 impl GrpcTransport {
-    /// Connects to the first placement driver of `endpoints` (`host:port`, scheme optional) that answers.
+    /// Connects through the first responsive PD member in `endpoints` (`host:port`, scheme optional).
+    ///
+    /// # Errors
+    ///
+    /// Returns `Error::Pd` if no member is reachable or the first election does not finish in time.
     pub async fn connect(endpoints: &[String]) -> Result<Arc<Self>> {
         let deadline = tokio::time::Instant::now() + ELECTION_MAX;
         let mut last = "no address given".to_owned();
@@ -91,7 +96,7 @@ impl GrpcTransport {
                     return Ok(Arc::new(GrpcTransport::unconnected(cluster_id, endpoints.to_vec())));
                 }
                 electing = true;
-                last = format!("{endpoint} answered without a cluster id");
+                last = format!("{endpoint} responded without a cluster id");
             }
             // A new cluster has no id until its first leader is elected.
             if !electing || tokio::time::Instant::now() > deadline {
@@ -116,7 +121,7 @@ impl GrpcTransport {
         }
     }
 
-    /// A client of the leader, looked for if not known.
+    /// Returns a client for the PD leader, discovering it if necessary.
     async fn leader(&self) -> Result<PdClient<Channel>, TransportError> {
         let mut leader = self.leader.lock().await;
         if let Some(client) = leader.as_ref() {
@@ -127,8 +132,8 @@ impl GrpcTransport {
         Ok(client)
     }
 
-    /// Asks all members at once who leads, so that one that does not answer costs nothing, and takes the first that is
-    /// named and says so itself.
+    /// Queries all members concurrently, so that an unresponsive one causes no delay, and connects to the
+    /// first reported leader that confirms its leadership.
     async fn find_leader(&self) -> Result<PdClient<Channel>, TransportError> {
         let endpoints = self.endpoints.lock().clone();
         let mut last = TransportError::not_sent("no placement driver");
@@ -163,7 +168,8 @@ impl GrpcTransport {
         Err(last)
     }
 
-    /// Adds members that were not known; those that were given stay, for they were reachable once.
+    /// Adds newly discovered members. Configured endpoints are never removed, because they were reachable
+    /// once.
     fn learn_endpoints(&self, members: &pdpb::GetMembersResponse) {
         let mut endpoints = self.endpoints.lock();
         for url in members.members.iter().flat_map(|member| &member.client_urls) {
@@ -177,7 +183,7 @@ impl GrpcTransport {
         *self.leader.lock().await = None;
     }
 
-    /// A connection to a store, made anew if there is none or its stream broke.
+    /// Returns a connection to a store, reconnecting if there is none or its stream is broken.
     async fn connection(&self, store: StoreId) -> Result<Arc<Store>, TransportError> {
         let lane = (store, self.turn.fetch_add(1, Ordering::Relaxed) % self.lanes);
         let known = self.stores.get(&lane).map(|connection| Arc::clone(&connection));
@@ -194,7 +200,7 @@ impl GrpcTransport {
         let header = Some(pdpb::RequestHeader { cluster_id: self.cluster_id.get(), ..Default::default() });
         let request = pdpb::GetStoreRequest { header, store_id: store.get() };
         let PdResponse::GetStore(response) = self.pd(PdRequest::GetStore(request)).await? else {
-            return Err(TransportError::not_sent("wrong answer to GetStore"));
+            return Err(TransportError::not_sent("mismatched response to GetStore"));
         };
         let meta = response.store.unwrap_or_default();
         if meta.address.is_empty() || meta.state() == metapb::StoreState::Tombstone {
@@ -210,14 +216,15 @@ impl GrpcTransport {
         Ok(connection)
     }
 
-    /// The queue of the timestamp stream, opened anew if the last one broke.
+    /// Returns the request queue of the TSO stream, reopening the stream if it broke.
     async fn tso_queue(&self) -> Result<mpsc::Sender<(u32, TsoWaiter)>, TransportError> {
         if let Some(queue) = self.tso.lock().as_ref().filter(|q| !q.is_closed()) {
             return Ok(queue.clone());
         }
         let mut client = self.leader().await?;
         let (requests, stream) = mpsc::channel(TSO_QUEUE_MAX);
-        // PD sends the headers of a stream with its first answer: requests must not wait for them.
+        // TiKV's PD sends the response headers only with its first response, so requests must not wait for
+        // them.
         let opening = async move { client.tso(ReceiverStream::new(stream)).await };
         let responses = opening.map_ok(tonic::Response::into_inner).try_flatten_stream().boxed();
         let (queue, waiters) = mpsc::channel(TSO_QUEUE_MAX);
@@ -227,7 +234,7 @@ impl GrpcTransport {
     }
 }
 
-/// Connects lazily: an unreachable address shows at the first call.
+/// Opens a channel to `address` with the given request timeout.
 async fn channel(address: &str, timeout: Duration) -> Result<Channel, TransportError> {
     let endpoint = rutile_net::endpoint(address)
         .map_err(|e| TransportError::not_sent(format!("{address}: {e}")))?
@@ -245,12 +252,12 @@ async fn members_of(endpoint: &str) -> Result<pdpb::GetMembersResponse, Transpor
     ask_members(&mut client, endpoint).await
 }
 
-/// A connection to a member that says it leads.
+/// Connects to a member and verifies that it is the leader.
 async fn leader_at(url: &str) -> Result<PdClient<Channel>, TransportError> {
     let mut client = PdClient::new(pd_channel(url).await?);
     let members = ask_members(&mut client, url).await?;
     let leads = members.leader.is_some_and(|leader| leader.client_urls.iter().any(|known| known == url));
-    if leads { Ok(client) } else { Err(TransportError::not_sent(format!("{url} does not lead any more"))) }
+    if leads { Ok(client) } else { Err(TransportError::not_sent(format!("{url} is no longer the leader"))) }
 }
 
 async fn ask_members(
@@ -260,21 +267,21 @@ async fn ask_members(
     let asked = client.get_members(pdpb::GetMembersRequest::default());
     match tokio::time::timeout(PD_PROBE_TIMEOUT, asked).await {
         Ok(answer) => Ok(answer.map_err(not_executed)?.into_inner()),
-        Err(_) => Err(TransportError::not_sent(format!("{endpoint} does not answer"))),
+        Err(_) => Err(TransportError::not_sent(format!("{endpoint} did not respond"))),
     }
 }
 
-/// To a placement driver: given up sooner, for another member may answer.
+/// Opens a channel to a PD member, with a short timeout because another member may respond instead.
 async fn pd_channel(address: &str) -> Result<Channel, TransportError> {
     let connected = tokio::time::timeout(PD_PROBE_TIMEOUT, channel(address, PD_TIMEOUT)).await;
-    connected.unwrap_or_else(|_| Err(TransportError::not_sent(format!("{address} does not answer"))))
+    connected.unwrap_or_else(|_| Err(TransportError::not_sent(format!("{address} did not respond"))))
 }
 
 fn not_executed(status: Status) -> TransportError {
     TransportError::not_sent(format!("{:?}: {}", status.code(), status.message()))
 }
 
-/// What a failed store call means: refused before execution, or unknown.
+/// Classifies a failed call as either rejected before execution or of unknown outcome.
 fn store_failure(status: &Status) -> TransportError {
     let message = format!("{:?}: {}", status.code(), status.message());
     match status.code() {
@@ -287,7 +294,7 @@ fn store_failure(status: &Status) -> TransportError {
     }
 }
 
-/// Sends requests in order and hands the answers, which come in the same order, to their waiters.
+/// Sends TSO requests and delivers the responses, which arrive in request order, to their waiters.
 async fn run_tso_stream(
     cluster_id: ClusterId,
     mut queue: mpsc::Receiver<(u32, TsoWaiter)>,
@@ -311,7 +318,7 @@ async fn run_tso_stream(
                     Ok(None) => break "the timestamp stream ended".to_owned(),
                     Err(status) => break format!("timestamp stream: {}", status.message()),
                 };
-                let Some((count, waiter)) = waiting.pop_front() else { break "unasked timestamp".to_owned() };
+                let Some((count, waiter)) = waiting.pop_front() else { break "unsolicited timestamp response".to_owned() };
                 match answer.timestamp {
                     Some(ts) if answer.count == count => drop(waiter.send(Ok(Timestamp::from(&ts)))),
                     _ => {
@@ -379,7 +386,7 @@ impl Transport for GrpcTransport {
         let result = match tokio::time::timeout(PD_TIMEOUT, answer).await {
             Ok(Ok(result)) => result,
             Ok(Err(_)) => Err(lost()),
-            Err(_) => Err(TransportError::not_sent("no timestamp in time")),
+            Err(_) => Err(TransportError::not_sent("TSO request timed out")),
         };
         if result.is_err() {
             *self.tso.lock() = None;
@@ -404,7 +411,7 @@ impl Transport for GrpcTransport {
         match to_batched(request) {
             Ok(ask) => {
                 let answer = connection.stream.call(ask, STORE_TIMEOUT).await?;
-                from_batched(answer).ok_or_else(|| TransportError::unknown("an answer of an unknown kind"))
+                from_batched(answer).ok_or_else(|| TransportError::unknown("response of an unknown kind"))
             }
             Err(request) => {
                 let call = dispatch_store(connection.client.clone(), request);

@@ -1,9 +1,12 @@
-//! Fills ranges with much committed data at once: sorted pairs go to the stores as table files, past transactions and the raft log.
+//! Bulk load: sends sorted key-value pairs to the stores as SST files, bypassing transactions and keeping the
+//! data out of the Raft log.
 //!
-//! Every store that has a peer of a region writes the file itself; then the region's leader has all of them take it in. What a file holds
-//! is committed at one timestamp at which nobody else commits ([`Client::ingest_timestamp`]), so it takes its place beneath what was
-//! written to the same keys later. Who fills a range sees to it that nobody reads it in between, and keeps a snapshot of that timestamp open
-//! until the end: garbage collection would forget later deletions otherwise.
+//! Every store with a peer of the region writes the file itself, and the leader then proposes its ingestion.
+//! The data is committed at a timestamp that no transaction commits at ([`Client::ingest_timestamp`]), so it
+//! is ordered below later writes to the same keys.
+//!
+//! The caller must prevent reads of the range during the load, and must keep a snapshot at that timestamp
+//! open until the end. Otherwise GC could drop later delete markers.
 
 use std::sync::Arc;
 
@@ -20,25 +23,34 @@ use crate::error::{Error, Result};
 use crate::region_cache::Region;
 use crate::txn::KvPair;
 
-/// Pairs in one message to a store.
+/// Number of pairs per message to a store.
 const BATCH_PAIRS: usize = 4096;
 
-/// Files that the stores of a region have written.
+/// SST files that a region's stores have written but not yet ingested.
 struct Written {
     region: Arc<Region>,
     files: Vec<SstMeta>,
 }
 
 impl Client {
-    /// A timestamp for [`Client::ingest`]. Stores compute commit timestamps one above timestamps that others have, so the one below
-    /// it is nobody's either.
+    /// Allocates a timestamp for [`Client::ingest`]. Stores derive commit timestamps by adding one to other
+    /// timestamps, so the preceding timestamp is reserved as well.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Error::Pd` if the TSO request fails.
     pub async fn ingest_timestamp(&self) -> Result<Timestamp> {
         let taken = self.core.cluster.transport().tso(2).await;
         taken.map_err(|error| Error::Pd(error.message))
     }
 
-    /// Commits pairs, whose keys ascend, at `ts`. They become visible region by region.
-    /// An error may leave some of them: the call can be repeated. At low priority the stores give way to what clients wait for.
+    /// Commits pairs, sorted by key, at `ts`. They become visible one region at a time. At low priority, the
+    /// stores yield to foreground requests.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a store rejects the files or the backoff budget is exhausted. Some pairs may have been
+    /// ingested, and the call can safely be repeated.
     pub async fn ingest(&self, ts: Timestamp, pairs: Vec<KvPair>, priority: CommandPri) -> Result<()> {
         let mut left = &pairs[..];
         let mut backoff = Backoff::new(Backoff::WRITE_MS);
@@ -49,12 +61,12 @@ impl Client {
                 end if end.is_empty() => left.len(),
                 end => {
                     let end = codec::decode_bytes_exact(end).map_err(|_| {
-                        Error::Protocol(format!("region {} has a bound that is no key", region.id()))
+                        Error::Protocol(format!("region {} has a boundary that is not an encoded key", region.id()))
                     })?;
                     left.partition_point(|pair| pair.key[..] < end[..])
                 }
             };
-            // With another leader the files are still good.
+            // The files remain valid after a leader change.
             let same =
                 |known: &Written| known.region.id() == region.id() && known.region.epoch() == region.epoch();
             let files = match written.take().filter(same) {
@@ -92,7 +104,8 @@ impl Client {
         Ok(())
     }
 
-    /// Has the stores of all peers write pairs of one region. `None`: too few of them could, look the region up again.
+    /// Writes one region's pairs as SST files on the stores of all its peers. Returns `None` if too few
+    /// succeeded, in which case the caller must locate the region again.
     async fn write_files(
         &self,
         region: &Arc<Region>,
@@ -114,7 +127,7 @@ impl Client {
         let transport = self.core.cluster.transport();
         let stores: Vec<StoreId> =
             region.peers().iter().filter_map(|peer| peer.store_id().if_set()).collect();
-        // One list for each store; the last one gets the original.
+        // One copy for each store; the last one takes the original.
         let copies = std::iter::repeat_n(batches, stores.len());
         let writes = stores.iter().zip(copies).map(|(&store, batches)| {
             let meta = meta.clone();
@@ -137,7 +150,8 @@ impl Client {
                 }
             }
         }
-        // Peers without the file get a snapshot. With most of them it outlives whatever the entry that names it does.
+        // Peers without the file will receive a snapshot. With a majority, the file is as durable as the log
+        // entry that refers to it.
         if files.is_some() && done > region.peers().len() / 2 {
             return Ok(files);
         }

@@ -1,11 +1,13 @@
-//! Client of a cluster: for the SQL layer and for low-level users.
+//! The key-value client of a Rutile cluster, used by the SQL layer and by low-level applications. Its
+//! counterpart is TiKV's client-go.
 //!
-//! Floors, each importing only lower ones:
-//! 1. [`transport`] traits, [`grpc`] (most requests share a stream per store), [`error`];
-//! 2. [`pd_client`], [`tso`] batching;
-//! 3. [`region_cache`], [`read_from`], [`sender`] region-error retries, [`backoff`];
-//! 4. [`txn`] transactions, snapshots and lock resolution, [`raw`];
-//! 5. [`client`], which ties them together, and `ingest`, which fills ranges with table files.
+//! Each layer imports only the layers listed before it:
+//!
+//! 1. `transport` (traits), `grpc` (most requests share one stream per store) and `error`
+//! 2. `pd_client` and `tso` (timestamp batching)
+//! 3. `region_cache`, `read_from`, `sender` (retries on region errors) and `backoff`
+//! 4. `txn` (transactions, snapshots and lock resolution) and `raw`
+//! 5. `client` (the entry point) and `ingest` (bulk load through SST files)
 //!
 //! ```no_run
 //! # async fn example() -> rutile_client::Result<()> {

@@ -1,4 +1,4 @@
-//! Calls to the placement driver: headers, refusals, and retries while its leader changes.
+//! The PD client: sets request headers, converts header errors and retries during leader changes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,19 +10,19 @@ use rutile_proto::{metapb, pdpb};
 use crate::error::{Error, Result, TransportError};
 use crate::transport::{PdRequest, PdResponse, Transport};
 
-/// Pauses between failed calls.
+/// Delays between retries.
 const RETRY_DELAYS_MS: [u64; 10] = [10, 50, 100, 200, 400, 500, 1000, 1000, 2000, 2000];
 
-/// A region and who leads it, as the placement driver knows it.
+/// A region and its leader, as known to PD.
 #[derive(Clone, Debug)]
 pub struct RegionAndLeader {
     /// Bounds (PD form), epoch and peers.
     pub region: metapb::Region,
-    /// `None` while it is unknown.
+    /// The leader, or `None` if it is unknown.
     pub leader: Option<metapb::Peer>,
 }
 
-/// The placement driver. Cheap to clone.
+/// A PD client. Cheap to clone.
 #[derive(Clone)]
 pub struct PdClient {
     transport: Arc<dyn Transport>,
@@ -36,19 +36,23 @@ macro_rules! call {
                 refusal(response.header.as_ref())?;
                 response
             }
-            _ => return Err(Error::Protocol("wrong answer of the placement driver".to_owned())),
+            _ => return Err(Error::Protocol("mismatched response from PD".to_owned())),
         }
     }};
 }
 
 impl PdClient {
-    /// Calls through a transport.
+    /// Creates a client on top of a transport.
     #[must_use]
     pub fn new(transport: Arc<dyn Transport>) -> Self {
         PdClient { transport }
     }
 
-    /// The region that holds `pd_key`.
+    /// Returns the region that contains `pd_key`.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Error::Pd` if PD stays unreachable or rejects the request.
     #[allow(clippy::needless_update)]
     pub async fn region(&self, pd_key: &[u8]) -> Result<Option<RegionAndLeader>> {
         let region_key = Bytes::copy_from_slice(pd_key);
@@ -56,7 +60,11 @@ impl PdClient {
         Ok(region_of(response))
     }
 
-    /// The region just before the one that holds `pd_key`.
+    /// Returns the left neighbor of the region that contains `pd_key`.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Error::Pd` if PD stays unreachable or rejects the request.
     #[allow(clippy::needless_update)]
     pub async fn prev_region(&self, pd_key: &[u8]) -> Result<Option<RegionAndLeader>> {
         let region_key = Bytes::copy_from_slice(pd_key);
@@ -64,14 +72,22 @@ impl PdClient {
         Ok(region_of(response))
     }
 
-    /// A region by its id.
+    /// Returns the region with the given id.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Error::Pd` if PD stays unreachable or rejects the request.
     #[allow(clippy::needless_update)]
     pub async fn region_by_id(&self, id: RegionId) -> Result<Option<RegionAndLeader>> {
         let response = call!(self, GetRegionById, GetRegionByIdRequest { region_id: id.get() });
         Ok(region_of(response))
     }
 
-    /// At most `limit` regions (0: all) from `start` to `end` (PD form).
+    /// Returns at most `limit` regions (0 for all) from `start` to `end`, which are in PD form.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Error::Pd` if PD stays unreachable or rejects the request.
     #[allow(clippy::needless_update)]
     pub async fn scan_regions(&self, start: Bytes, end: Bytes, limit: i32) -> Result<Vec<RegionAndLeader>> {
         let response =
@@ -82,45 +98,74 @@ impl PdClient {
         Ok(response.regions.into_iter().filter_map(known).collect())
     }
 
-    /// A store.
+    /// Returns a store's metadata.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Error::Pd` if PD stays unreachable or rejects the request.
     #[allow(clippy::needless_update)]
     pub async fn store(&self, id: StoreId) -> Result<Option<metapb::Store>> {
         Ok(call!(self, GetStore, GetStoreRequest { store_id: id.get() }).store)
     }
 
-    /// Every store that is not gone for good.
+    /// Returns all stores except tombstones.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Error::Pd` if PD stays unreachable or rejects the request.
     #[allow(clippy::needless_update)]
     pub async fn all_stores(&self) -> Result<Vec<metapb::Store>> {
         Ok(call!(self, GetAllStores, GetAllStoresRequest { exclude_tombstone_stores: true }).stores)
     }
 
-    /// The members, and who leads.
+    /// Returns PD's members and leader.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Error::Pd` if PD stays unreachable or rejects the request.
     #[allow(clippy::needless_update)]
     pub async fn members(&self) -> Result<pdpb::GetMembersResponse> {
         Ok(call!(self, GetMembers, GetMembersRequest {}))
     }
 
-    /// A number that the cluster has never given out.
+    /// Allocates a cluster-wide unique id.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Error::Pd` if PD stays unreachable or rejects the request.
     #[allow(clippy::needless_update)]
     pub async fn alloc_id(&self) -> Result<u64> {
         Ok(call!(self, AllocId, AllocIdRequest {}).id)
     }
 
-    /// Versions below it may be gone.
+    /// Returns the GC safe point, below which versions may have been collected.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Error::Pd` if PD stays unreachable or rejects the request.
     #[allow(clippy::needless_update)]
     pub async fn gc_safe_point(&self) -> Result<Timestamp> {
         Ok(Timestamp(call!(self, GetGcSafePoint, GetGcSafePointRequest {}).safe_point))
     }
 
-    /// Moves the safe point up; answers the one in force.
+    /// Advances the GC safe point and returns its current value.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Error::Pd` if PD stays unreachable or rejects the request.
     #[allow(clippy::needless_update)]
     pub async fn update_gc_safe_point(&self, ts: Timestamp) -> Result<Timestamp> {
         let response = call!(self, UpdateGcSafePoint, UpdateGcSafePointRequest { safe_point: ts.0 });
         Ok(Timestamp(response.new_safe_point))
     }
 
-    /// Holds the safe point back for a service: nothing at or above `safe_point` is collected for `ttl_s` seconds (0 and
-    /// less: no longer). Answers the smallest safe point of any service; one below it came too late.
+    /// Registers a service safe point, which keeps snapshots at or above `safe_point` readable for `ttl_s`
+    /// seconds. A TTL of 0 or less removes it. Returns the minimum service safe point; if that is above
+    /// `safe_point`, the registration was too late.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Error::Pd` if PD stays unreachable or rejects the request.
     #[allow(clippy::needless_update)]
     pub async fn update_service_safe_point(
         &self,
@@ -159,7 +204,7 @@ impl PdClient {
     }
 }
 
-/// An error in the header, unless it only says that there is nothing.
+/// Converts a header error into an `Error`, except for `RegionNotFound`.
 fn refusal(header: Option<&pdpb::ResponseHeader>) -> Result<()> {
     match header.and_then(|h| h.error.as_ref()) {
         Some(e) if e.r#type() != pdpb::ErrorType::Ok && e.r#type() != pdpb::ErrorType::RegionNotFound => {

@@ -1,4 +1,4 @@
-//! Raw access: keys and values without transactions. Keys are in PD form as they are (API V1).
+//! The raw (non-transactional) key-value API. It uses API V1, so keys are not encoded.
 
 use std::sync::Arc;
 
@@ -14,21 +14,21 @@ use crate::error::{Error, Result};
 use crate::sender::{Cluster, Sent};
 use crate::txn::{KeyRange, KvPair, ScanOptions};
 
-/// Keys of one batch request.
+/// Maximum number of keys per batch request.
 const BATCH_KEYS_MAX: usize = 512;
-/// Pairs of one scan request.
+/// Maximum number of pairs per scan request.
 const PAGE: usize = 1024;
 
-/// How a raw client works.
+/// Options of a raw client.
 #[derive(Clone, Debug, Default)]
 pub struct RawOptions {
-    /// Column family; empty is the default one.
+    /// Column family, or empty for the default one.
     pub cf: String,
-    /// Puts and deletes are ordered with compare-and-swap.
+    /// Whether puts and deletes are serialized with compare-and-swap operations.
     pub atomic: bool,
 }
 
-/// Raw access to the cluster. Cheap to clone.
+/// A raw key-value client. Cheap to clone.
 #[derive(Clone)]
 pub struct RawClient {
     cluster: Arc<Cluster>,
@@ -40,7 +40,11 @@ impl RawClient {
         RawClient { cluster, options: Arc::new(options) }
     }
 
-    /// The value of `key`.
+    /// Returns the value of `key`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the region stays unavailable beyond the backoff budget or the store reports an error.
     pub async fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
         let request = RawGetRequest { key: Bytes::copy_from_slice(key), cf: self.cf(), ..Default::default() };
         let mut backoff = Backoff::new(Backoff::READ_MS);
@@ -49,7 +53,11 @@ impl RawClient {
         Ok((!answer.not_found).then_some(answer.value))
     }
 
-    /// The pairs of those `keys` that exist.
+    /// Returns the pairs of those `keys` that exist.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a region stays unavailable beyond the backoff budget.
     pub async fn batch_get(&self, keys: Vec<Bytes>) -> Result<Vec<KvPair>> {
         let mut backoff = Backoff::new(Backoff::READ_MS);
         let mut found = Vec::with_capacity(keys.len());
@@ -70,7 +78,11 @@ impl RawClient {
         Ok(found)
     }
 
-    /// Writes a value, which expires after `ttl_secs` if not 0.
+    /// Writes a value that expires after `ttl_secs`, or never if it is 0.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the region stays unavailable beyond the backoff budget or the store reports an error.
     pub async fn put(&self, key: impl Into<Bytes>, value: impl Into<Bytes>, ttl_secs: u64) -> Result<()> {
         let key = key.into();
         let request = RawPutRequest {
@@ -85,7 +97,11 @@ impl RawClient {
         refusal(self.cluster.call(&key, &request, |_| (), &mut backoff).await?.error)
     }
 
-    /// Writes many values; not one atomic step.
+    /// Writes several values. The batch is not atomic.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the region stays unavailable beyond the backoff budget or the store reports an error.
     pub async fn batch_put(&self, pairs: Vec<KvPair>, ttl_secs: u64) -> Result<()> {
         let mut backoff = Backoff::new(Backoff::WRITE_MS);
         let mut pending = pairs;
@@ -117,6 +133,10 @@ impl RawClient {
     }
 
     /// Deletes a key.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the region stays unavailable beyond the backoff budget or the store reports an error.
     pub async fn delete(&self, key: impl Into<Bytes>) -> Result<()> {
         let key = key.into();
         let request = RawDeleteRequest {
@@ -129,7 +149,11 @@ impl RawClient {
         refusal(self.cluster.call(&key, &request, |_| (), &mut backoff).await?.error)
     }
 
-    /// Deletes many keys; not one atomic step.
+    /// Deletes several keys. The batch is not atomic.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the region stays unavailable beyond the backoff budget or the store reports an error.
     pub async fn batch_delete(&self, keys: Vec<Bytes>) -> Result<()> {
         let mut backoff = Backoff::new(Backoff::WRITE_MS);
         let mut pending = keys;
@@ -153,7 +177,11 @@ impl RawClient {
         Ok(())
     }
 
-    /// Deletes a range, region after region.
+    /// Deletes a range, one region at a time.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the region stays unavailable beyond the backoff budget or the store reports an error.
     pub async fn delete_range(&self, range: KeyRange) -> Result<()> {
         let mut backoff = Backoff::new(Backoff::WRITE_MS);
         let mut rest = range;
@@ -180,7 +208,11 @@ impl RawClient {
         Ok(())
     }
 
-    /// The pairs of a range; `options.limit` should be set.
+    /// Returns the pairs in a range. Callers should set `options.limit`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a region stays unavailable beyond the backoff budget.
     pub async fn scan(&self, range: KeyRange, options: ScanOptions) -> Result<Vec<KvPair>> {
         let mut backoff = Backoff::new(Backoff::READ_MS);
         let limit = options.limit.unwrap_or(usize::MAX);
@@ -233,7 +265,11 @@ impl RawClient {
         }
     }
 
-    /// Seconds until `key` expires; `Some(0)` without TTL, `None` if there is no such key.
+    /// Returns the seconds until `key` expires: `Some(0)` if it has no TTL, and `None` if it does not exist.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the region stays unavailable beyond the backoff budget or the store reports an error.
     pub async fn ttl_secs(&self, key: &[u8]) -> Result<Option<u64>> {
         let request =
             RawGetKeyTtlRequest { key: Bytes::copy_from_slice(key), cf: self.cf(), ..Default::default() };
@@ -243,8 +279,13 @@ impl RawClient {
         Ok((!answer.not_found).then_some(answer.ttl))
     }
 
-    /// Puts `value` if the key's value is `expected` (`None`: the key is absent). Answers whether it did, and the value
-    /// before. `ResultUndetermined` if an answer was lost: a repetition would compare with what it wrote itself.
+    /// Writes `value` if the current value equals `expected`, where `None` means absent. Returns whether it
+    /// was written, and the previous value.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Error::ResultUndetermined` if a response was lost, because a retry could compare against its
+    /// own write. Also fails on region and store errors.
     pub async fn compare_and_swap(
         &self,
         key: impl Into<Bytes>,
@@ -267,7 +308,7 @@ impl RawClient {
             let region = self.cluster.locate(&key, &mut backoff).await?;
             let sent = self.cluster.send(&region, request.clone(), |_| (), &mut backoff).await;
             if backoff.maybe_executed() {
-                return Err(Error::ResultUndetermined("the answer of the store was lost".to_owned()));
+                return Err(Error::ResultUndetermined("the store's response was lost".to_owned()));
             }
             if let Sent::Answer(answer) = sent? {
                 refusal(answer.error)?;

@@ -1,4 +1,4 @@
-//! Which peers of a region a read is sent to.
+//! Replica selection for reads: leader reads, follower reads and stale reads.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -10,25 +10,27 @@ use rutile_proto::metapb;
 
 use crate::region_cache::Region;
 
-/// A store that did not answer is left alone for so long.
+/// Time for which an unresponsive store is skipped.
 const AVOID: Duration = Duration::from_secs(5);
 
-/// Who serves reads. All but stale reads see every commit that was acknowledged before; whoever cannot serve one, the leader does.
+/// The replicas that may serve a read. All modes except `Stale` see every previously acknowledged commit. A
+/// read falls back to the leader if the chosen replica cannot serve it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum ReadFrom {
     /// The leader.
     #[default]
     Leader,
-    /// A peer that does not lead: it asks the leader up to where it must have applied.
+    /// A follower, which first obtains a read index from the leader.
     Follower,
     /// Any peer.
     Any,
-    /// Any peer, without asking the leader: for timestamps of some seconds ago, up to which nothing changes any more.
+    /// Any peer, without contacting the leader. It is meant for timestamps a few seconds old, at or below the
+    /// resolved timestamp.
     Stale,
 }
 
 impl ReadFrom {
-    /// The peer to try before the leader.
+    /// Picks the peer to try before falling back to the leader.
     pub(crate) fn choose<'a>(self, region: &'a Region, avoided: &Avoided) -> Option<&'a metapb::Peer> {
         if self == ReadFrom::Leader {
             return None;
@@ -45,7 +47,7 @@ impl ReadFrom {
         (chosen.id() != leader || self == ReadFrom::Stale).then_some(chosen)
     }
 
-    /// What a request to such a peer says.
+    /// Sets the follower-read or stale-read flag in the request context.
     pub(crate) fn mark(self, context: &mut Context) {
         match self {
             ReadFrom::Leader => {}
@@ -55,7 +57,7 @@ impl ReadFrom {
     }
 }
 
-/// Stores that did not answer lately.
+/// Stores that recently failed to respond.
 #[derive(Default)]
 pub(crate) struct Avoided(Mutex<HashMap<StoreId, Instant>>);
 

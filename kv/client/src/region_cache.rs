@@ -1,6 +1,7 @@
-//! Where regions are, as far as the client knows. Keys and bounds are in PD form.
+//! The client's cache of region locations. Keys and boundaries are in PD form.
 //!
-//! Invariant of [`RegionMap`]: regions never overlap, and of two that would, the one with the larger epoch version stays.
+//! Invariant of [`RegionMap`]: regions never overlap. On overlap, the region with the larger epoch version
+//! wins.
 
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Bound;
@@ -17,7 +18,7 @@ use rutile_proto::metapb;
 use crate::error::{Error, Result};
 use crate::pd_client::{PdClient, RegionAndLeader};
 
-/// A known region and the peer believed to lead it.
+/// A cached region and its presumed leader.
 #[derive(Debug)]
 pub struct Region {
     id: RegionId,
@@ -27,7 +28,7 @@ pub struct Region {
 }
 
 impl Region {
-    /// `None` if the metadata lack what every region has.
+    /// Creates a cached region, or returns `None` if `meta` lacks an id, an epoch or peers.
     #[must_use]
     pub fn new(meta: metapb::Region, leader: Option<&metapb::Peer>) -> Option<Self> {
         let id = meta.id().if_set()?;
@@ -42,55 +43,55 @@ impl Region {
         Some(Region { id, epoch, leader: AtomicUsize::new(led_by.unwrap_or(0)), meta })
     }
 
-    /// Its id.
+    /// Returns the region id.
     #[must_use]
     pub fn id(&self) -> RegionId {
         self.id
     }
 
-    /// First key.
+    /// Returns the inclusive start key.
     #[must_use]
     pub fn start_key(&self) -> &Bytes {
         &self.meta.start_key
     }
 
-    /// Just after the last key; empty is unbounded.
+    /// Returns the exclusive end key, which is empty if unbounded.
     #[must_use]
     pub fn end_key(&self) -> &Bytes {
         &self.meta.end_key
     }
 
-    /// Whether it holds `pd_key`.
+    /// Returns whether the region contains `pd_key`.
     #[must_use]
     pub fn contains(&self, pd_key: &[u8]) -> bool {
         in_range(pd_key, &self.meta.start_key, &self.meta.end_key)
     }
 
-    /// Configuration and range version.
+    /// Returns the region epoch.
     #[must_use]
     pub fn epoch(&self) -> metapb::RegionEpoch {
         self.epoch
     }
 
-    /// All its peers.
+    /// Returns all peers.
     #[must_use]
     pub fn peers(&self) -> &[metapb::Peer] {
         &self.meta.peers
     }
 
-    /// The peer believed to lead.
+    /// Returns the presumed leader.
     #[must_use]
     pub fn leader(&self) -> &metapb::Peer {
         &self.meta.peers[self.leader.load(Ordering::Relaxed)]
     }
 
-    /// The store of that peer.
+    /// Returns the store of the presumed leader.
     #[must_use]
     pub fn leader_store(&self) -> Option<StoreId> {
         self.leader().store_id().if_set()
     }
 
-    /// Believes that `peer` leads; `false` if the region has no such peer.
+    /// Records `peer` as the leader. Returns `false` if the region has no such peer.
     pub fn set_leader(&self, peer: &metapb::Peer) -> bool {
         let position = self.meta.peers.iter().position(|p| p.id() == peer.id());
         if let Some(i) = position {
@@ -99,7 +100,7 @@ impl Region {
         position.is_some()
     }
 
-    /// Tries another peer; `false` if there is no other voter.
+    /// Switches the presumed leader to the next voter. Returns `false` if there is no other voter.
     pub fn try_next_peer(&self) -> bool {
         let current = self.leader.load(Ordering::Relaxed);
         let count = self.meta.peers.len();
@@ -113,12 +114,13 @@ impl Region {
         }
     }
 
-    /// Tries another peer than the one on `store`, unless somebody did so before; `false` if there is no other voter.
+    /// Switches the presumed leader away from `store`, unless another request already did. Returns `false` if
+    /// there is no other voter.
     pub fn leave_store(&self, store: StoreId) -> bool {
         self.leader_store() != Some(store) || self.try_next_peer()
     }
 
-    /// The context of a request to the leader.
+    /// Builds the context for a request to the leader.
     #[must_use]
     pub fn context(&self) -> Context {
         Context {
@@ -140,7 +142,7 @@ impl Region {
     }
 }
 
-/// Regions by key and by id; no I/O.
+/// An in-memory index of regions by key and by id.
 #[derive(Debug, Default)]
 pub struct RegionMap {
     by_start: BTreeMap<Bytes, Arc<Region>>,
@@ -148,7 +150,7 @@ pub struct RegionMap {
 }
 
 impl RegionMap {
-    /// The region that holds `pd_key`.
+    /// Returns the region that contains `pd_key`.
     #[must_use]
     pub fn get(&self, pd_key: &[u8]) -> Option<Arc<Region>> {
         let range = (Bound::Unbounded, Bound::Included(pd_key));
@@ -156,7 +158,7 @@ impl RegionMap {
         region.contains(pd_key).then(|| region.clone())
     }
 
-    /// The region that holds the keys just below `pd_end` (empty: the last region).
+    /// Returns the region that contains the keys just below `pd_end`, or the last region if it is empty.
     #[must_use]
     pub fn get_before(&self, pd_end: &[u8]) -> Option<Arc<Region>> {
         let below = if pd_end.is_empty() { Bound::Unbounded } else { Bound::Excluded(pd_end) };
@@ -166,14 +168,14 @@ impl RegionMap {
         reaches.then(|| region.clone())
     }
 
-    /// A region by its id.
+    /// Returns the region with the given id.
     #[must_use]
     pub fn get_by_id(&self, id: RegionId) -> Option<Arc<Region>> {
         self.by_start.get(self.start_by_id.get(&id)?).cloned()
     }
 
-    /// Adds a region and removes the older ones it overlaps. Answers what is now known: `region` itself, or `None` if
-    /// something newer is there already.
+    /// Inserts a region and removes the older ones that it overlaps. Returns the inserted region, or `None`
+    /// if a newer one is already cached.
     pub fn insert(&mut self, region: Region) -> Option<Arc<Region>> {
         if self.get_by_id(region.id).is_some_and(|known| region.is_older_than(&known)) {
             return None;
@@ -193,7 +195,7 @@ impl RegionMap {
         Some(region)
     }
 
-    /// Forgets a region.
+    /// Removes a region.
     pub fn remove(&mut self, id: RegionId) {
         if let Some(start) = self.start_by_id.remove(&id) {
             self.by_start.remove(&start);
@@ -211,26 +213,30 @@ impl RegionMap {
     }
 }
 
-/// The region map, filled from the placement driver as needed.
+/// The region map, filled from PD on demand.
 pub struct RegionCache {
     map: RwLock<RegionMap>,
     pd: PdClient,
 }
 
 impl RegionCache {
-    /// An empty cache.
+    /// Creates an empty cache.
     #[must_use]
     pub fn new(pd: PdClient) -> Self {
         RegionCache { map: RwLock::default(), pd }
     }
 
-    /// The region that holds `pd_key`, if it is known.
+    /// Returns the cached region that contains `pd_key`, if any.
     #[must_use]
     pub fn cached(&self, pd_key: &[u8]) -> Option<Arc<Region>> {
         self.map.read().get(pd_key)
     }
 
-    /// The region that holds `pd_key`. `RegionUnavailable` while the placement driver knows none.
+    /// Returns the region that contains `pd_key`, querying PD on a cache miss.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Error::RegionUnavailable` if PD knows no such region, and `Error::Pd` if the query fails.
     pub async fn locate(&self, pd_key: &[u8]) -> Result<Arc<Region>> {
         if let Some(region) = self.cached(pd_key) {
             return Ok(region);
@@ -239,12 +245,16 @@ impl RegionCache {
         self.learn(answer, |map| map.get(pd_key))
     }
 
-    /// The region that holds the keys just below `pd_end` (empty: the last region).
+    /// Returns the region that contains the keys just below `pd_end`, or the last region if it is empty.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Error::RegionUnavailable` if PD knows no such region, and `Error::Pd` if the query fails.
     pub async fn locate_before(&self, pd_end: &[u8]) -> Result<Arc<Region>> {
         if let Some(region) = self.map.read().get_before(pd_end) {
             return Ok(region);
         }
-        // No key of ours begins with nine bytes of 0xFF.
+        // No key used by this client starts with nine 0xFF bytes.
         let at: &[u8] = if pd_end.is_empty() { &[0xFF; 9] } else { pd_end };
         let mut answer = Box::pin(self.pd.region(at)).await?;
         if answer.as_ref().is_some_and(|a| a.region.start_key == at) {
@@ -270,7 +280,7 @@ impl RegionCache {
             .ok_or_else(missing)
     }
 
-    /// Forgets a region, unless it was replaced by newer metadata since.
+    /// Evicts a region, unless its entry has since been replaced.
     pub fn invalidate(&self, region: &Arc<Region>) {
         let mut map = self.map.write();
         if map.get_by_id(region.id()).is_some_and(|known| Arc::ptr_eq(&known, region)) {
@@ -278,8 +288,8 @@ impl RegionCache {
         }
     }
 
-    /// Takes the current regions that a store sent because `region` is out of date. Its store is believed to lead
-    /// them. Answers whether anything new was learnt.
+    /// Caches the current regions from an `EpochNotMatch` error for `region`, assuming that the same store
+    /// leads them. Returns whether the cache changed.
     pub fn on_epoch_not_match(&self, region: &Arc<Region>, current: Vec<metapb::Region>) -> bool {
         let store_id = region.leader().store_id();
         let mut map = self.map.write();
@@ -353,15 +363,15 @@ mod tests {
         assert_eq!(region.leader().store_id(), StoreId(3));
         assert!(region.try_next_peer());
         assert_eq!(region.leader().store_id(), StoreId(1));
-        // Many requests that fail together leave a store once.
+        // Concurrent failures on one store switch the leader only once.
         let lost = StoreId(1);
         assert!(region.leave_store(lost) && region.leave_store(lost) && region.leave_store(lost));
         assert_eq!(region.leader().store_id(), StoreId(2));
     }
 
     proptest::proptest! {
-        /// Whatever arrives in whatever order: no overlaps, both indexes agree, and a region is only displaced by one
-        /// that is at least as new.
+        /// For any sequence of updates, regions never overlap, both indexes agree, and a region is displaced
+        /// only by one that is at least as new.
         #[test]
         fn never_overlaps(news in proptest::collection::vec((1u64..6, 1u64..8, 0u8..20, 0u8..20), 1..40)) {
             let mut map = RegionMap::default();

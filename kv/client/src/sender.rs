@@ -1,4 +1,5 @@
-//! Sends requests to the leaders of regions, and reacts to region errors: learn, pause, try again.
+//! Region request sender: routes requests to region leaders and handles region errors by updating the cache,
+//! backing off and retrying.
 
 use std::sync::Arc;
 
@@ -14,7 +15,7 @@ use crate::region_cache::{Region, RegionCache};
 use crate::transport::{StoreResponse, StoreRpc, Transport};
 use crate::tso::TsoBatcher;
 
-/// The cluster as the upper floors see it: timestamps, regions, requests to them.
+/// Access to the cluster for the upper layers: timestamps, the region cache and requests to regions.
 pub struct Cluster {
     transport: Arc<dyn Transport>,
     pd: PdClient,
@@ -23,16 +24,17 @@ pub struct Cluster {
     avoided: Avoided,
 }
 
-/// What became of a request to a region.
+/// Outcome of a request to a region.
 pub enum Sent<T> {
-    /// The region answered.
+    /// The region responded.
     Answer(T),
-    /// The region moved or has another leader; the pause is over: look the keys up again and repeat.
+    /// The region moved or changed its leader. The backoff has already elapsed; locate the keys again and
+    /// retry.
     Relocate,
 }
 
 impl<T> Sent<T> {
-    /// The same with another answer.
+    /// Maps the response.
     pub fn map<U>(self, f: impl FnOnce(T) -> U) -> Sent<U> {
         match self {
             Sent::Answer(answer) => Sent::Answer(f(answer)),
@@ -41,32 +43,32 @@ impl<T> Sent<T> {
     }
 }
 
-/// What a region error asks for.
+/// The action to take for a region error.
 #[derive(Debug, PartialEq)]
 enum Reaction {
-    /// Another peer leads.
+    /// Switch to the given leader.
     SwitchLeader(metapb::Peer),
-    /// These regions are current.
+    /// Cache the given current regions.
     Learn(Vec<metapb::Region>),
-    /// The metadata are wrong.
+    /// Evict the stale region from the cache.
     Invalidate,
-    /// The leader is unknown: another peer may know.
+    /// The leader is unknown; try another peer.
     NextPeer,
-    /// The region is right, the time is not.
+    /// The region is correct but temporarily unavailable; back off.
     Pause { kind: BackoffKind, hint_ms: u64 },
     /// The store does not know whether it executed the request.
     Undetermined,
-    /// No repetition would help.
+    /// The error is not retryable.
     Fail,
 }
 
-/// Why there is no answer.
+/// The reason why a request produced no response.
 enum Failure {
     Region(Box<errorpb::Error>),
     Transport(TransportError),
 }
 
-/// A store's answer to an RPC.
+/// Unpacks a store's result into the typed response or a retryable failure.
 fn opened<R: StoreRpc>(
     store: StoreId,
     answer: std::result::Result<StoreResponse, TransportError>,
@@ -76,12 +78,12 @@ fn opened<R: StoreRpc>(
         Err(error) => return Ok(Err(Failure::Transport(error))),
     };
     let mut response = R::from_response(response)
-        .ok_or_else(|| Error::Protocol(format!("store {store} answered another request")))?;
+        .ok_or_else(|| Error::Protocol(format!("store {store} returned a mismatched response")))?;
     let error = R::take_region_error(&mut response);
     Ok(error.map_or(Ok(response), |error| Err(Failure::Region(Box::new(error)))))
 }
 
-/// Decides purely.
+/// Chooses the action for a region error, without I/O.
 fn react(error: &mut errorpb::Error) -> Reaction {
     if let Some(not_leader) = error.not_leader.as_mut() {
         return match not_leader.leader.take().filter(|p| p.id() != PeerId::UNSET) {
@@ -121,7 +123,7 @@ fn react(error: &mut errorpb::Error) -> Reaction {
 }
 
 impl Cluster {
-    /// A cluster behind a transport.
+    /// Creates a handle on top of a transport.
     #[must_use]
     pub fn new(transport: Arc<dyn Transport>) -> Self {
         let pd = PdClient::new(transport.clone());
@@ -134,36 +136,44 @@ impl Cluster {
         }
     }
 
-    /// Its id.
+    /// Returns the cluster id.
     #[must_use]
     pub fn id(&self) -> ClusterId {
         self.transport.cluster_id()
     }
 
-    /// The transport.
+    /// Returns the transport.
     #[must_use]
     pub fn transport(&self) -> &Arc<dyn Transport> {
         &self.transport
     }
 
-    /// The placement driver.
+    /// Returns the PD client.
     #[must_use]
     pub fn pd(&self) -> &PdClient {
         &self.pd
     }
 
-    /// Known regions.
+    /// Returns the region cache.
     #[must_use]
     pub fn regions(&self) -> &RegionCache {
         &self.regions
     }
 
-    /// A fresh timestamp.
+    /// Returns a new timestamp.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Error::Pd` if PD stays unreachable.
     pub async fn timestamp(&self) -> Result<Timestamp> {
         self.tso.get().await
     }
 
-    /// The region that holds `pd_key`, waiting for one within the budget.
+    /// Returns the region that contains `pd_key`, retrying while PD knows none.
+    ///
+    /// # Errors
+    ///
+    /// Fails if PD is unreachable or the backoff budget is exhausted.
     pub async fn locate(&self, pd_key: &[u8], backoff: &mut Backoff) -> Result<Arc<Region>> {
         loop {
             match self.regions.locate(pd_key).await {
@@ -175,7 +185,11 @@ impl Cluster {
         }
     }
 
-    /// The region that holds the keys just below `pd_end`, waiting for one within the budget.
+    /// Returns the region that contains the keys just below `pd_end`, retrying while PD knows none.
+    ///
+    /// # Errors
+    ///
+    /// Fails if PD is unreachable or the backoff budget is exhausted.
     pub async fn locate_before(&self, pd_end: &[u8], backoff: &mut Backoff) -> Result<Arc<Region>> {
         loop {
             match self.regions.locate_before(pd_end).await {
@@ -187,7 +201,11 @@ impl Cluster {
         }
     }
 
-    /// Sorts items to the regions of their keys, keeping their order within a region.
+    /// Groups items by the region of their keys, preserving their order within each region.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a region cannot be located.
     pub async fn group_by_region<T>(
         &self,
         items: Vec<T>,
@@ -213,9 +231,15 @@ impl Cluster {
         Ok(groups)
     }
 
-    /// One request to the region's leader. On a region error learns, pauses, and asks to look the keys up again.
+    /// Sends one request to a region's leader. On a region or transport error, it updates the cache, backs
+    /// off and returns `Relocate`.
     ///
-    /// Futures around it are as large as this one: what is seldom needed has a box of its own.
+    /// The error path is boxed, because this future's size adds to that of all its callers.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the backoff budget is exhausted, the region error is not retryable or the response is
+    /// mismatched.
     pub async fn send<R: StoreRpc>(
         &self,
         region: &Arc<Region>,
@@ -253,7 +277,13 @@ impl Cluster {
         self.transport.store(store, request.into_request())
     }
 
-    /// One read of a region: from another peer than the leader if that is wished and the peer can serve it, else as [`Cluster::send`].
+    /// Sends one read to the replica chosen by `from`, and falls back to the leader with `send` if that
+    /// replica cannot serve it.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the backoff budget is exhausted, the region error is not retryable or the response is
+    /// mismatched.
     pub async fn read<R: StoreRpc>(
         &self,
         region: &Arc<Region>,
@@ -277,7 +307,7 @@ impl Cluster {
                     Box::pin(self.on_region_error(region, *error, backoff)).await?;
                     return Ok(Sent::Relocate);
                 }
-                // Not there, or not yet.
+                // The replica is missing or not ready; fall back to the leader.
                 Failure::Region(_) => {}
                 Failure::Transport(_) => {
                     self.transport.forget_store(store);
@@ -288,7 +318,11 @@ impl Cluster {
         self.send(region, request, adjust, backoff).await
     }
 
-    /// A read of one key, repeated until its region answers or the budget is used up.
+    /// Sends a single-key read, retrying until the key's region responds.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the backoff budget is exhausted or the error is not retryable.
     pub async fn read_key<R: StoreRpc>(
         &self,
         pd_key: &[u8],
@@ -306,7 +340,11 @@ impl Cluster {
         }
     }
 
-    /// A request about one key, repeated until its region answers or the budget is used up.
+    /// Sends a single-key request to the leader, retrying until the key's region responds.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the backoff budget is exhausted or the error is not retryable.
     pub async fn call<R: StoreRpc>(
         &self,
         pd_key: &[u8],
@@ -322,7 +360,11 @@ impl Cluster {
         }
     }
 
-    /// Learns from a region error and pauses as it asks for.
+    /// Updates the region cache after a region error and backs off accordingly.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the backoff budget is exhausted or the region error is not retryable.
     pub async fn on_region_error(
         &self,
         region: &Arc<Region>,
@@ -365,7 +407,7 @@ impl Cluster {
         }
     }
 
-    /// Forgets what may have led to a store that does not answer, and pauses.
+    /// Drops the connection and routing information for an unresponsive store, and backs off.
     pub(crate) async fn on_transport_error(
         &self,
         region: &Arc<Region>,
@@ -378,7 +420,7 @@ impl Cluster {
         }
         self.transport.forget_store(store);
         backoff.wait(BackoffKind::Rpc, Error::Store { store, message: error.message }).await?;
-        // Another peer may lead by now; the placement driver may know as well.
+        // Another peer may be the leader by now. Occasionally reload the region, because PD may already know.
         if !region.leave_store(store) || rand::random::<u8>() < 64 {
             self.regions.invalidate(region);
         }

@@ -1,7 +1,7 @@
-//! How requests travel: over gRPC, or as direct calls into a store and a placement driver of the same process.
+//! The transport abstraction: gRPC, or direct calls into a store and PD in the same process.
 //!
-//! A transport knows neither regions nor retries: it delivers one request to one store, or one to the leader of the
-//! placement driver. The lists of RPCs are macros, so that an implementation can dispatch without writing them again.
+//! A transport delivers one request to one store or to the PD leader; it knows nothing of regions or retries.
+//! The RPC lists are macros, so that implementations can dispatch without repeating them.
 
 use std::sync::Arc;
 
@@ -79,13 +79,13 @@ macro_rules! define_store_rpcs {
         #[derive(Clone, Debug)]
         pub enum StoreRequest { $($variant($request),)* }
 
-        /// The answer, of the variant that the request had.
+        /// A store's response, of the same variant as the request.
         #[allow(missing_docs, clippy::large_enum_variant)]
         #[derive(Clone, Debug)]
         pub enum StoreResponse { $($variant($response),)* }
 
         impl StoreRequest {
-            /// Name of the RPC, for logs and metrics.
+            /// Returns the RPC name, for logs and metrics.
             #[must_use]
             pub fn name(&self) -> &'static str {
                 match self { $(StoreRequest::$variant(_) => stringify!($method),)* }
@@ -124,25 +124,25 @@ macro_rules! define_pd_rpcs {
         #[derive(Clone, Debug)]
         pub enum PdRequest { $($variant($request),)* }
 
-        /// The answer, of the variant that the request had.
+        /// PD's response, of the same variant as the request.
         #[allow(missing_docs, clippy::large_enum_variant)]
         #[derive(Clone, Debug)]
         pub enum PdResponse { $($variant($response),)* }
     };
 }
 
-/// A request that a region's leader answers.
+/// A request addressed to a region.
 pub trait StoreRpc: Clone + Send + Sync {
-    /// Its answer.
+    /// The response type.
     type Response: Send;
 
     /// Sets region, epoch and peer.
     fn set_context(&mut self, context: Context);
-    /// As the transport takes it.
+    /// Wraps the request for the transport.
     fn into_request(self) -> StoreRequest;
-    /// `None` if the answer is of another RPC.
+    /// Unwraps the response, or returns `None` if it belongs to another RPC.
     fn from_response(response: StoreResponse) -> Option<Self::Response>;
-    /// Takes the region error out of the answer.
+    /// Takes the region error out of the response.
     fn take_region_error(response: &mut Self::Response) -> Option<errorpb::Error>;
 }
 
@@ -152,29 +152,46 @@ for_each_pd_rpc!(define_pd_rpcs);
 /// Delivers requests to the placement driver's leader and to stores.
 #[async_trait]
 pub trait Transport: Send + Sync + 'static {
-    /// The cluster that this transport leads to.
+    /// Returns the id of the connected cluster.
     fn cluster_id(&self) -> ClusterId;
 
-    /// Timestamps without waiting, where the placement driver lives in this process: the largest of `count`.
+    /// Allocates `count` timestamps without waiting and returns the largest. Only possible if PD runs in this
+    /// process.
     fn try_tso(&self, _count: u32) -> Option<Timestamp> {
         None
     }
 
-    /// The largest of `count` fresh consecutive timestamps (of one millisecond).
+    /// Allocates `count` consecutive timestamps within one millisecond and returns the largest.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the PD leader is unreachable or rejects the request.
     async fn tso(&self, count: u32) -> Result<Timestamp, TransportError>;
 
-    /// One call to the placement driver's leader.
+    /// Sends one request to the PD leader.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the PD leader is unreachable or rejects the call.
     async fn pd(&self, request: PdRequest) -> Result<PdResponse, TransportError>;
 
-    /// A point read without waiting, where the store lives in this process and can serve it at once.
+    /// Serves a point get without waiting, if the store runs in this process and can do so immediately.
     fn try_get(&self, _store: StoreId, _request: &GetRequest) -> Option<GetResponse> {
         None
     }
 
-    /// One call to a store.
+    /// Sends one request to a store.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the store is unreachable or the response is lost.
     async fn store(&self, store: StoreId, request: StoreRequest) -> Result<StoreResponse, TransportError>;
 
-    /// Has a store write committed pairs of one region, whose keys ascend, into table files.
+    /// Makes a store write one region's committed pairs, sorted by key, into SST files.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the store is unreachable or the transport does not support uploads.
     async fn write_files(
         &self,
         store: StoreId,
@@ -182,23 +199,28 @@ pub trait Transport: Send + Sync + 'static {
         _meta: SstMeta,
         _batches: Vec<WriteBatch>,
     ) -> Result<WriteResponse, TransportError> {
-        Err(TransportError::not_sent(format!("no files can be sent to store {store}")))
+        Err(TransportError::not_sent(format!("this transport cannot upload SST files to store {store}")))
     }
 
-    /// Has a region's leader on a store take written files in.
+    /// Makes the region's leader on `store` ingest previously written SST files.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the store is unreachable or the transport does not support ingestion.
     async fn ingest(
         &self,
         store: StoreId,
         _request: MultiIngestRequest,
     ) -> Result<IngestResponse, TransportError> {
-        Err(TransportError::not_sent(format!("store {store} takes no files")))
+        Err(TransportError::not_sent(format!("this transport cannot ingest SST files on store {store}")))
     }
 
-    /// The same with connections of its own, made by whoever calls first; `None` where there are no connections.
+    /// Returns a transport to the same cluster with its own connections, opened lazily by the first caller.
+    /// Returns `None` for transports without connections.
     fn apart(&self) -> Option<Arc<dyn Transport>> {
         None
     }
 
-    /// The store's address may have changed: forget connections to it.
+    /// Drops the connections to a store, whose address may have changed.
     fn forget_store(&self, _store: StoreId) {}
 }

@@ -1,4 +1,4 @@
-//! Timestamps, batched: requests that come while one call is on its way share the next one.
+//! TSO request batching: requests that arrive while one RPC is in flight share the next one.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,9 +10,9 @@ use tokio::sync::oneshot;
 use crate::error::{Error, Result, TransportError};
 use crate::transport::Transport;
 
-/// Most timestamps of one call.
+/// Maximum number of timestamps per RPC.
 const BATCH_MAX: usize = 10_000;
-/// Pauses between failed calls; together longer than a leader election of the placement driver.
+/// Delays between retries. Their sum exceeds the duration of a PD leader election.
 const RETRY_DELAYS_MS: [u64; 12] = [5, 20, 50, 100, 200, 400, 500, 1000, 1000, 1000, 2000, 2000];
 
 type Waiter = oneshot::Sender<Result<Timestamp>>;
@@ -23,7 +23,7 @@ struct State {
     running: bool,
 }
 
-/// Gives out timestamps. Cheap to clone.
+/// Allocates timestamps in batches. Cheap to clone.
 #[derive(Clone)]
 pub struct TsoBatcher {
     transport: Arc<dyn Transport>,
@@ -31,13 +31,17 @@ pub struct TsoBatcher {
 }
 
 impl TsoBatcher {
-    /// A batcher over a transport.
+    /// Creates a batcher on top of a transport.
     #[must_use]
     pub fn new(transport: Arc<dyn Transport>) -> Self {
         TsoBatcher { transport, state: Arc::default() }
     }
 
-    /// A fresh timestamp. Cancel-safe: an abandoned request only wastes a number.
+    /// Returns a new timestamp. Cancel-safe: an abandoned request only wastes a timestamp.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Error::Pd` if all retries fail or the runtime is shutting down.
     pub async fn get(&self) -> Result<Timestamp> {
         if let Some(ts) = self.transport.try_tso(1) {
             return Ok(ts);
@@ -54,7 +58,7 @@ impl TsoBatcher {
         answer.await.unwrap_or_else(|_| Err(Error::Pd("the client is shutting down".to_owned())))
     }
 
-    /// Serves batches until nobody waits.
+    /// Serves batches until no request is waiting.
     async fn run(self) {
         loop {
             let batch = {

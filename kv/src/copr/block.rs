@@ -1,4 +1,4 @@
-//! Neighbouring rows as arrays, and how they follow what is written.
+//! Column cache blocks: consecutive rows stored as Arrow arrays, and their patching after writes.
 
 use std::sync::Arc;
 
@@ -18,33 +18,33 @@ use crate::mvcc::pair::PairKey;
 use crate::mvcc::scanner::Scanner;
 use crate::raftstore::RegionSnapshot;
 
-/// Places of neighbouring rows in a block.
+/// A range of row positions in a block.
 pub type Rows = std::ops::Range<usize>;
 
-/// The rows of a range as a snapshot had them.
+/// The rows of a key range as of one snapshot.
 #[derive(Debug, Clone)]
 pub struct Block {
     pub range: Range,
     pub rows: usize,
-    /// Without what all keys of the range begin with.
+    /// The row keys, without the prefix common to the whole range.
     pub keys: Column,
-    /// The oldest timestamp that is known to see these rows.
+    /// The oldest timestamp known to see exactly these rows.
     pub ts: Timestamp,
-    /// The last command that the snapshot had the effects of.
+    /// Applied index of the snapshot that the rows were read from.
     pub applied: u64,
-    /// What the columns are.
+    /// Description of the columns.
     pub spec: Arc<ScanSpec>,
     pub columns: Vec<Column>,
 }
 
-/// A block with rows read anew.
+/// A block whose changed rows have been reread.
 pub struct Patched {
     pub block: Block,
-    /// Later snapshots see the same, as long as nothing is written.
+    /// Whether later snapshots see the same rows until the next write, so that the block can be cached.
     pub lasts: bool,
 }
 
-/// The place of a key among ascending ones, or the one that it would have.
+/// Binary-searches sorted keys. `Err` holds the insertion position.
 fn find(keys: &BinaryArray, key: &[u8]) -> Result<usize, usize> {
     let (mut low, mut high) = (0, keys.len());
     while low < high {
@@ -58,13 +58,13 @@ fn find(keys: &BinaryArray, key: &[u8]) -> Result<usize, usize> {
     Err(low)
 }
 
-/// With how many bytes all keys of a range begin alike.
+/// Returns the length of the prefix shared by all keys in a range.
 fn common_len(range: &Range) -> usize {
     range.start.iter().zip(range.end.iter()).take_while(|(a, b)| a == b).count()
 }
 
 impl Block {
-    /// What a block of a range keeps of its rows' keys.
+    /// Builds a block's key column by stripping the range's common prefix.
     #[must_use]
     pub fn keys_within(range: &Range, keys: &BinaryArray) -> Column {
         let common = common_len(range);
@@ -74,7 +74,7 @@ impl Block {
         Column::as_it_is(Arc::new(short.finish()))
     }
 
-    /// The columns of a scan, if all are here.
+    /// Returns the columns of a scan, or `None` if any is missing.
     #[must_use]
     pub fn columns(&self, wanted: &ScanSpec) -> Option<Vec<&Column>> {
         if self.spec.source != wanted.source {
@@ -84,7 +84,11 @@ impl Block {
         wanted.columns.iter().map(|column| find(column).map(|at| &self.columns[at])).collect()
     }
 
-    /// Where the rows of ranges are, each of which has a part of the block's.
+    /// Returns the row positions for ranges that each overlap the block.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the spilled key column cannot be read.
     pub fn rows_in<'r>(&self, ranges: impl Iterator<Item = &'r Range>) -> Result<Vec<Rows>, Error> {
         let (common, mut keys) = (common_len(&self.range), None);
         let mut place = |key: &Bytes| -> Result<usize, Error> {
@@ -102,14 +106,15 @@ impl Block {
         ranges.map(rows).collect()
     }
 
-    /// The same in files; `None` if there is no room.
+    /// Returns a copy spilled to files, or `None` if there is no space.
     #[must_use]
     pub fn filed(&self, files: &Files) -> Option<Block> {
         let columns = self.columns.iter().map(|column| column.filed(files)).collect::<Option<_>>()?;
         Some(Block { keys: self.keys.filed(files)?, columns, ..self.clone() })
     }
 
-    /// With the columns that another block has of the same rows, and known for what both are.
+    /// Returns this block extended with the columns of another block of the same rows, with the later
+    /// timestamp and applied index of the two.
     #[must_use]
     pub fn with_columns(&self, other: &Block) -> Block {
         let mut spec = ScanSpec::clone(&self.spec);
@@ -131,14 +136,19 @@ impl Block {
         }
     }
 
-    /// Bytes of memory.
+    /// Returns the memory usage in bytes.
     #[must_use]
     pub fn size(&self) -> usize {
         let arrays = self.columns.iter().map(Column::size);
         arrays.sum::<usize>() + self.keys.size() + self.range.start.len() + 512
     }
 
-    /// The rows as a snapshot sees them that differs, in a part of the range, in these keys only (in PD form).
+    /// Rebuilds the block for a snapshot that differs from it, within `part`, only in the `changed` keys (in
+    /// PD form).
+    ///
+    /// # Errors
+    ///
+    /// Fails if a changed key is locked, a row cannot be read or decoded, or a spilled column is unreadable.
     pub fn patched(
         &self,
         part: &Range,
@@ -195,7 +205,7 @@ impl Block {
     }
 }
 
-/// Rows `[start, end)` of one of two sources, one piece behind the other.
+/// A sequence of row ranges `(source, start, end)`, each taken from one of two arrays.
 #[derive(Default)]
 struct Pieces(Vec<(usize, usize, usize)>);
 

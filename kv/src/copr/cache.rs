@@ -1,12 +1,16 @@
-//! Decoded columns of what is scanned again and again.
+//! The column cache: decoded columns of repeatedly scanned data.
 //!
-//! A long scan of a table's part of a region keeps its batches as arrays ([`Block`]).
-//! What is written later is noted ([`Notes`]): a scan takes its snapshot first, then the blocks that are
-//! no newer than it, and reads anew only the keys that have changed since each was made. What it has made of a block takes the block's place.
+//! A long scan of the part of a table in one region caches its batches as blocks of arrays. A dirty-key
+//! tracker records later writes. A scan first takes its snapshot, then uses the blocks that are no newer than
+//! it, and rereads only the keys that changed since each block was built. The patched block replaces the old
+//! one.
 //!
-//! A batch is only kept if the scan met neither a lock nor a newer version in its range, so that any later snapshot sees the same but for
-//! what is noted: locks, too, are noted. Memory is bounded: what has not been used for a while makes room; if all of it is in use, what is
-//! scanned once more goes to [`Files`]. When these are full as well nothing more is kept, so that a table larger than the room is held in part.
+//! A batch is cached only if the scan saw no lock and no newer version in its range. Any later snapshot
+//! therefore sees the same rows except for the dirty keys, which include locked keys.
+//!
+//! Memory is bounded. Idle blocks are evicted first. If all blocks are in use, data that is scanned again is
+//! spilled to files. When those are full too, nothing more is cached, so a table larger than the cache is
+//! held in part.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -27,19 +31,19 @@ use super::files::Files;
 use super::source::{BATCH_ROWS_MAX, Range};
 use crate::raftstore::{Changed, Notes, RegionSnapshot};
 
-/// What has not been used for so long makes room.
+/// Idle time after which an in-memory block may be evicted.
 const IDLE: Duration = Duration::from_secs(30);
-/// The same in files.
+/// Idle time after which a spilled block may be evicted.
 const IDLE_IN_FILES: Duration = Duration::from_secs(3600);
-/// A block that has grown to so many rows is read anew, as several.
+/// Row count at which a block is dropped and rebuilt as several blocks.
 const ROWS_MAX: usize = 2 * BATCH_ROWS_MAX;
-/// How often room is looked for.
+/// Minimum interval between eviction sweeps.
 const SWEEP_PAUSE: Duration = Duration::from_secs(1);
 
-/// The part of a table or index that is in one region.
+/// A region id and the key prefix of a table or index.
 type Key = (RegionId, Vec<u8>);
 
-/// What a store keeps of scans.
+/// The column cache of a store.
 #[derive(Debug)]
 pub struct ColumnCache {
     bytes_max: usize,
@@ -51,19 +55,19 @@ pub struct ColumnCache {
 
 #[derive(Debug)]
 struct Part {
-    /// When it was scanned first, and at which timestamp.
+    /// Time and timestamp of the first scan.
     begun: (Instant, Timestamp),
     changed: Arc<Changed>,
-    /// Of all keys that belong to it.
+    /// Tracks the dirty keys of this part.
     notes: Arc<Notes>,
     state: Mutex<State>,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    /// Of all blocks.
+    /// Total size of the blocks.
     bytes: usize,
-    /// By their first keys.
+    /// The blocks, by start key.
     blocks: BTreeMap<Bytes, Kept>,
 }
 
@@ -74,17 +78,18 @@ struct Kept {
     used: Instant,
 }
 
-/// What comes next in some ranges.
+/// The next segment of a scan.
 pub enum Piece {
-    /// Rows of a block that has the columns asked for: so many ranges begin in it, and are as it has them.
+    /// A block with all requested columns, which is up to date for the next `ranges` ranges.
     Kept { block: Arc<Block>, ranges: usize },
-    /// Rows of a block; of the range, these keys (in PD form) are to be read anew.
+    /// A block in which these keys of the range (in PD form) must be reread.
     Changed { block: Arc<Block>, keys: Vec<Vec<u8>> },
-    /// To be read up to `end`; about `rows` are there if they are a block's, or 0.
+    /// Data up to `end` that must be read from the engine. `rows` is its approximate row count if a block
+    /// covers it, otherwise 0.
     Unread { end: Bytes, rows: usize },
 }
 
-/// A scan of ranges of one table or index, of which `first` is one.
+/// Describes a scan over ranges of one table or index. `first` is any one of those ranges.
 pub struct Scan<'a> {
     pub snapshot: &'a RegionSnapshot,
     pub spec: &'a Arc<ScanSpec>,
@@ -92,18 +97,18 @@ pub struct Scan<'a> {
     pub ts: Timestamp,
 }
 
-/// A scan that may take, and add, what is kept.
+/// A scan's handle for reading and filling the cache.
 pub struct Reading {
     cache: Arc<ColumnCache>,
     part: Arc<Part>,
-    /// The last command that its snapshot has the effects of.
+    /// Applied index of the scan's snapshot.
     applied: u64,
     ts: Timestamp,
     spec: Arc<ScanSpec>,
 }
 
 impl ColumnCache {
-    /// Keeps so many bytes in memory at most, and more in files.
+    /// Creates a cache of at most `bytes_max` bytes in memory that spills to `files`.
     #[must_use]
     pub fn new(bytes_max: usize, files: Files) -> Arc<ColumnCache> {
         Arc::new(ColumnCache {
@@ -115,20 +120,20 @@ impl ColumnCache {
         })
     }
 
-    /// Bytes kept.
+    /// Returns the memory usage in bytes.
     #[must_use]
     pub fn used_bytes(&self) -> usize {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    /// A scan begins; `None` if nothing is known of its table or index.
+    /// Opens a reader for a scan, or returns `None` if its table or index is not cached.
     #[must_use]
     pub fn open(self: &Arc<Self>, scan: &Scan<'_>) -> Option<Reading> {
         let part = Arc::clone(&*self.parts.get(&scan.key()?)?);
         self.reading(part, scan)
     }
 
-    /// A scan has turned out to be long, so that what it reads from here on is worth keeping.
+    /// Starts caching a table or index because a scan has turned out to be long, and returns a reader.
     #[must_use]
     pub fn begin(self: &Arc<Self>, scan: &Scan<'_>) -> Option<Reading> {
         if self.bytes_max == 0 {
@@ -147,7 +152,8 @@ impl ColumnCache {
         };
         let mut part = self.parts.entry(key.clone()).or_insert_with(new);
         if !Arc::ptr_eq(&part.changed, changed) || part.notes.have_ended() {
-            // The region has left this store and come back, or the table was written to for long and not scanned.
+            // The region left this store and came back, or the table was written for a long time without
+            // being scanned.
             self.bytes.fetch_sub(part.state.lock().bytes, Ordering::Relaxed);
             *part = new();
         }
@@ -164,7 +170,7 @@ impl ColumnCache {
         Some(Reading { cache, part, applied, ts, spec })
     }
 
-    /// Whether there is room for more, perhaps after what was not used lately is gone.
+    /// Returns whether `bytes` more fit in memory, evicting idle blocks if necessary.
     fn has_room(&self, bytes: usize) -> bool {
         let fits = || self.used_bytes() + bytes <= self.bytes_max;
         if fits() {
@@ -191,19 +197,19 @@ impl ColumnCache {
 }
 
 impl State {
-    /// The block that a key is in, and where that begins.
+    /// Returns the start key and entry of the block that contains `key`.
     fn at(&mut self, key: &Bytes) -> Option<(Bytes, &mut Kept)> {
         let (start, kept) = self.blocks.range_mut::<Bytes, _>(..=key).next_back()?;
         (*key < kept.block.range.end).then(|| (start.clone(), kept))
     }
 
-    /// What is before the next block.
+    /// Returns the uncached segment before the next block.
     fn gap(&self, range: &Range) -> Piece {
         let next = self.blocks.range::<Bytes, _>(&range.start..).next().map(|(start, _)| start);
         Piece::Unread { end: next.unwrap_or(&range.end).min(&range.end).clone(), rows: 0 }
     }
 
-    /// Takes blocks away; answers how many bytes they had.
+    /// Removes blocks and returns their total size.
     fn remove(&mut self, starts: &[Bytes]) -> usize {
         let removed = starts.iter().filter_map(|start| self.blocks.remove(start));
         let bytes = removed.map(|kept| kept.bytes).sum();
@@ -213,7 +219,7 @@ impl State {
 }
 
 impl Reading {
-    /// What is at the beginning of the first of some ranges.
+    /// Returns the segment at the start of the first range.
     #[must_use]
     pub fn next(&self, ranges: &VecDeque<Range>) -> Piece {
         let range = &ranges[0];
@@ -253,38 +259,39 @@ impl Reading {
         }
     }
 
-    /// Where the block begins that a key is in.
+    /// Returns the start key of the block that contains `key`.
     #[must_use]
     pub fn block_start(&self, key: &Bytes) -> Option<Bytes> {
         self.part.state.lock().at(key).map(|(start, _)| start)
     }
 
-    /// Forgets a block.
+    /// Evicts a block.
     pub fn forget(&self, block: &Block) {
         let freed = self.part.state.lock().remove(std::slice::from_ref(&block.range.start));
         self.cache.bytes.fetch_sub(freed, Ordering::Relaxed);
     }
 
-    /// The keys of a range (in PD form) that were written after a command; `None` if these are too many.
+    /// Returns the keys of a range (in PD form) written after index `applied`, or `None` if there are too
+    /// many.
     fn changed_since(&self, range: &Range, applied: u64) -> Option<Vec<Vec<u8>>> {
         let (start, end) = (codec::encoded_bytes(&range.start), codec::encoded_bytes(&range.end));
         self.part.notes.changed(&start, &end, applied)
     }
 
-    /// Keeps all columns of the rows of a range, as they are stored and as all see them from a timestamp on.
+    /// Caches the stored columns of a range's rows, which are valid for all snapshots from `ts` on.
     pub fn keep(&self, range: Range, keys: &BinaryArray, ts: Timestamp, columns: Vec<Column>) {
         let (rows, keys) = (keys.len(), Block::keys_within(&range, keys));
         let (applied, spec) = (self.applied, Arc::clone(&self.spec));
-        // Not a part of the request that the range came in.
+        // Copy the bounds so that they do not retain the request's buffer.
         let range =
             Range { start: Bytes::copy_from_slice(&range.start), end: Bytes::copy_from_slice(&range.end) };
         self.put(Arc::new(Block { range, rows, keys, ts, applied, spec, columns }));
     }
 
-    /// Keeps a block, in the place of what is kept of its range.
+    /// Caches a block, replacing the blocks that it covers.
     pub fn put(&self, mut block: Arc<Block>) {
         if !self.cache.has_room(block.size()) {
-            // What is scanned once is not worth writing.
+            // Data scanned only once is not worth spilling.
             let is_repeated = self.ts != self.part.begun.1;
             let Some(filed) = is_repeated.then(|| block.filed(&self.cache.files)).flatten() else { return };
             block = Arc::new(filed);

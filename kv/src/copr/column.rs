@@ -1,4 +1,5 @@
-//! One column of a block: coded where it has few different values, in memory or in a file, with its least and greatest value.
+//! A column of a cached block, with its minimum and maximum (a zone map). It is dictionary-encoded if it has
+//! few distinct values, and may be in memory or spilled.
 
 use std::sync::Arc;
 
@@ -12,11 +13,11 @@ use rutile_expr::{Call, EvalContext, Expr, MysqlType, Value, registry};
 use super::files::{Files, Place};
 use super::source::Error;
 
-/// Values of neighbouring rows.
+/// One column's values for consecutive rows.
 #[derive(Debug, Clone)]
 pub struct Column {
     values: Values,
-    /// The least and the greatest one, of numbers and times that are not all NULL.
+    /// Minimum and maximum, for numeric and temporal columns that are not all NULL.
     bounds: Option<ArrayRef>,
     has_nulls: bool,
 }
@@ -34,7 +35,7 @@ fn bounds_of<T: ArrowNumericType>(array: &ArrayRef) -> Option<ArrayRef> {
 }
 
 impl Column {
-    /// Of plain values.
+    /// Creates a column from plain values, dictionary-encoding them if worthwhile.
     #[must_use]
     pub fn new(plain: ArrayRef) -> Column {
         let has_nulls = plain.null_count() > 0;
@@ -49,14 +50,18 @@ impl Column {
         Column { bounds, has_nulls, ..Column::as_it_is(array) }
     }
 
-    /// Of values that stay as they are.
+    /// Creates a column without encoding or bounds.
     #[must_use]
     pub fn as_it_is(mut array: ArrayRef) -> Column {
         array.shrink_to_fit();
         Column { values: Values::InMemory(array), bounds: None, has_nulls: true }
     }
 
-    /// The values, perhaps coded.
+    /// Returns the values, which may be dictionary-encoded.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Error::Unreadable` if the spill file cannot be read.
     pub fn read(&self) -> Result<ArrayRef, Error> {
         match &self.values {
             Values::InMemory(array) => Ok(Arc::clone(array)),
@@ -64,19 +69,20 @@ impl Column {
         }
     }
 
-    /// The same in a file; `None` if there is no room.
+    /// Returns a copy spilled to a file, or `None` if there is no space.
     #[must_use]
     pub fn filed(&self, files: &Files) -> Option<Column> {
         let Values::InMemory(array) = &self.values else { return Some(self.clone()) };
         Some(Column { values: Values::InFile(files.write(array)?), ..self.clone() })
     }
 
+    /// Returns whether the values are in a spill file.
     #[must_use]
     pub fn is_filed(&self) -> bool {
         matches!(self.values, Values::InFile(_))
     }
 
-    /// Bytes of memory.
+    /// Returns the memory usage in bytes.
     #[must_use]
     pub fn size(&self) -> usize {
         let values = if let Values::InMemory(array) = &self.values { Some(array) } else { None };
@@ -85,16 +91,17 @@ impl Column {
     }
 }
 
-/// A condition that compares a column with a value, as tests that hold from some value on or up to it.
+/// A comparison of a column with a constant, expressed as monotonic tests that can be evaluated on the
+/// column's minimum and maximum.
 pub struct Limits {
-    /// Its place in the scan.
+    /// Index of the column in the scan.
     pub column: usize,
     value: Value,
     tests: Vec<Call>,
 }
 
 impl Limits {
-    /// `None` for other conditions.
+    /// Builds the filter for a condition, or returns `None` if the condition has another form.
     #[must_use]
     pub fn of(condition: &Expr, spec: &ScanSpec, ctx: &EvalContext) -> Option<Limits> {
         let Expr::Call(call) = condition else { return None };
@@ -104,7 +111,7 @@ impl Limits {
             return None;
         };
         let ty = &spec.columns.get(*index)?.field_type;
-        // A session's clock may go backwards where that of stored TIMESTAMPs does not.
+        // Session-local time may go backwards where stored TIMESTAMP values do not.
         if ty.tp == MysqlType::Timestamp || ty.has_charset() {
             return None;
         }
@@ -118,7 +125,8 @@ impl Limits {
         Some(Limits { column: *index, value: Value::Scalar(value.eval_scalar(ctx).ok()?), tests })
     }
 
-    /// Whether all rows of a column pass, or none; `None` where they have to be looked at.
+    /// Returns `Some(true)` if all rows pass, `Some(false)` if none do, and `None` if they must be checked
+    /// individually.
     #[must_use]
     pub fn verdict(&self, column: &Column, ctx: &EvalContext) -> Option<bool> {
         let args = [Value::Array(Arc::clone(column.bounds.as_ref()?)), self.value.clone()];

@@ -1,4 +1,4 @@
-//! Where a range is cut so that several threads can scan it: at even steps between its beginning and its last key.
+//! Chooses split keys for a parallel scan, evenly spaced between the start of a range and its last key.
 
 use bytes::Bytes;
 use rutile_proto::codec;
@@ -9,7 +9,11 @@ use crate::mvcc::Result;
 use crate::mvcc::key::split_ts;
 use crate::raftstore::RegionSnapshot;
 
-/// Ascending keys within a range, one less than `parts` at most.
+/// Returns at most `parts - 1` ascending keys within a range.
+///
+/// # Errors
+///
+/// Fails if the engine cannot be read or the last key is malformed.
 pub fn of(range: &Range, parts: usize, snapshot: &RegionSnapshot) -> Result<Vec<Bytes>> {
     let (lower, upper) = (codec::encoded_bytes(&range.start), codec::encoded_bytes(&range.end));
     let mut cursor = snapshot.iter(Cf::Write, IterOptions { lower, upper, ..IterOptions::default() });

@@ -1,4 +1,4 @@
-//! A request from its checks to its answer.
+//! The coprocessor endpoint: validates a request, takes a snapshot, runs the plan and builds the response.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -22,12 +22,12 @@ use crate::txn::read::replica::ReadScope;
 use crate::txn::scheduler::key_not_in_region;
 use crate::txn::{self, Scheduler};
 
-/// Pages of so few rows run where they are asked for: a thread's wake-up would cost more than the page.
+/// Pages of up to this many rows run on the calling thread, because waking a worker would cost more.
 const INLINE_ROWS_MAX: u64 = 64;
-/// How long a caller waits before it asks a busy store again.
+/// Backoff suggested to callers when the store is busy.
 const BUSY_PAUSE_MS: u64 = 20;
 
-/// Answers coprocessor requests that hold plans (kind [`wire::REQUEST_KIND`]).
+/// Handles coprocessor requests that carry plans (kind `wire::REQUEST_KIND`).
 pub struct Endpoint {
     scheduler: Scheduler,
     pool: Pool,
@@ -35,7 +35,7 @@ pub struct Endpoint {
     pub(super) cache: Arc<ColumnCache>,
 }
 
-/// Tells a job that nobody waits for it any more.
+/// Cancels a job when dropped.
 struct Cancel(Arc<AtomicBool>);
 
 impl Drop for Cancel {
@@ -45,18 +45,22 @@ impl Drop for Cancel {
 }
 
 impl Endpoint {
-    /// With so many threads of its own, and room for decoded columns.
+    /// Starts an endpoint with its own thread pool and the given column cache.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a thread cannot be spawned.
     pub fn start(scheduler: Scheduler, threads: usize, cache: Arc<ColumnCache>) -> std::io::Result<Endpoint> {
         Ok(Endpoint { scheduler, pool: Pool::start(threads)?, threads, cache })
     }
 
-    /// Bytes of decoded columns that are kept.
+    /// Returns the memory usage of the column cache in bytes.
     #[must_use]
     pub fn kept_bytes(&self) -> usize {
         self.cache.used_bytes()
     }
 
-    /// Runs a plan; `None` when the request's `tp` is unknown.
+    /// Runs a plan. Returns `None` if the request's `tp` is unknown.
     pub async fn handle(&self, request: coprocessor::Request) -> Option<coprocessor::Response> {
         if request.tp != wire::REQUEST_KIND {
             return None;
@@ -121,7 +125,7 @@ impl Endpoint {
             ctx: Arc::clone(&eval),
             filter: Vec::new(),
             wanted: Vec::new(),
-            // Indexes are filled once.
+            // Low-priority scans, such as index backfills, run only once and are not cached.
             keeps: ctx.priority() != CommandPri::Low,
             cache: Arc::clone(&self.cache),
         };
@@ -140,7 +144,7 @@ impl Endpoint {
         };
         drop(cancel);
         let stopped_at = page.progress.stopped_at;
-        // At the newest timestamp the next read may see more although nothing has been applied in between.
+        // At `Timestamp::MAX`, the next read may see more even if nothing was applied in between.
         let cacheable = page.clean && !page.progress.newer_seen && read_ts != Timestamp::MAX;
         Ok(coprocessor::Response {
             data: page.data,
@@ -165,7 +169,7 @@ impl Endpoint {
     }
 }
 
-/// A fault in the evaluation of one plan ends that plan only.
+/// Runs a page, turning a panic into an error of that plan only.
 fn guarded(task: PageTask) -> Result<page::Page, Error> {
     let run = std::panic::AssertUnwindSafe(|| page::run(task));
     std::panic::catch_unwind(run).unwrap_or_else(|panic| {
@@ -186,7 +190,7 @@ fn busy(reason: &str) -> Error {
     Error::Txn(errorpb::Error { message, server_is_busy, ..errorpb::Error::default() }.into())
 }
 
-/// The ranges in scan order.
+/// Validates the request's ranges and returns them in scan order.
 fn ranges(request: &coprocessor::Request, desc: bool) -> Result<VecDeque<Range>, Error> {
     let invalid = |what: &str| Error::Txn(txn::Error::InvalidRequest(what.to_owned()));
     if request.ranges.is_empty() {
@@ -208,7 +212,7 @@ fn ranges(request: &coprocessor::Request, desc: bool) -> Result<VecDeque<Range>,
     Ok(ranges)
 }
 
-/// The least and the greatest bound.
+/// Returns the smallest start key and the largest end key.
 fn bounds(ranges: &VecDeque<Range>) -> (Bytes, Bytes) {
     let lowest = ranges.iter().map(|range| &range.start).min().cloned().unwrap_or_default();
     let highest = ranges.iter().map(|range| &range.end).max().cloned().unwrap_or_default();
@@ -228,7 +232,7 @@ fn check_ranges(ranges: &VecDeque<Range>, snapshot: &RegionSnapshot) -> Result<(
     Ok(())
 }
 
-/// The part of the ranges that an answer covers.
+/// Returns the part of the ranges that a response covers.
 fn consumed((lowest, highest): (Bytes, Bytes), at: Bytes, desc: bool) -> coprocessor::KeyRange {
     match desc {
         false => coprocessor::KeyRange { start: lowest, end: at },

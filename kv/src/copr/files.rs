@@ -1,7 +1,7 @@
-//! Where columns are kept that memory has no room for.
+//! Spill files of the column cache, for columns that do not fit in memory.
 //!
-//! Arrays are appended to files as Arrow IPC. A file has no name, so that nothing is left of it after a crash; it goes with the last
-//! column that is in it.
+//! Arrays are appended in Arrow IPC format. The files are anonymous, so a crash leaves nothing behind, and
+//! each is deleted when its last column is dropped.
 
 use std::fs::File;
 use std::io;
@@ -15,13 +15,13 @@ use parking_lot::Mutex;
 use rutile_expr::expr::dictionary;
 use rutile_expr::store_plan::wire;
 
-/// A file is full with so much, or with its share of all.
+/// A file is full at this size or at `1 / FILES_MAX` of the capacity, whichever is larger.
 const FILE_BYTES_MIN: u64 = 8 << 20;
 const FILES_MAX: u64 = 128;
-/// So great a part of the disk stays free.
+/// One in this many bytes of the disk is left free.
 const FREE_PART: u64 = 10;
 
-/// The files of one store.
+/// The column spill files of one store.
 #[derive(Debug)]
 pub struct Files {
     dir: PathBuf,
@@ -34,7 +34,7 @@ pub struct Files {
 struct Segment {
     file: File,
     len: AtomicU64,
-    /// Of all files.
+    /// Total size of all files.
     bytes: Arc<AtomicU64>,
 }
 
@@ -44,7 +44,7 @@ impl Drop for Segment {
     }
 }
 
-/// Where an array is.
+/// Location of an array in a spill file.
 #[derive(Debug, Clone)]
 pub struct Place {
     segment: Arc<Segment>,
@@ -54,19 +54,20 @@ pub struct Place {
 }
 
 impl Files {
-    /// In a directory, of so many bytes together.
+    /// Creates a set of spill files in `dir`, with a total capacity of `bytes_max`.
     #[must_use]
     pub fn new(dir: PathBuf, bytes_max: u64) -> Files {
         Files { dir, bytes_max, bytes: Arc::default(), last: Mutex::default() }
     }
 
-    /// Whether more may be written.
+    /// Returns whether the files are below their capacity.
     #[must_use]
     pub fn have_room(&self) -> bool {
         self.bytes.load(Ordering::Relaxed) < self.bytes_max
     }
 
-    /// `None` if there is no room, or the disk fails: the column is not kept then.
+    /// Spills an array. Returns `None` if there is no space or the write fails; the column is then not
+    /// cached.
     pub fn write(&self, array: &ArrayRef) -> Option<Place> {
         let segment = self.open()?;
         let batch = dictionary::batch_of(vec![Arc::clone(array)], array.len()).ok()?;
@@ -77,14 +78,14 @@ impl Files {
         Some(Place { segment, offset, len: bytes.len(), checksum: crc32fast::hash(&bytes) })
     }
 
-    /// The file to append to.
+    /// Returns the file to append to, creating one if necessary.
     fn open(&self) -> Option<Arc<Segment>> {
         let mut last = self.last.lock();
         let full = FILE_BYTES_MIN.max(self.bytes_max / FILES_MAX);
         last.take_if(|segment| segment.len.load(Ordering::Relaxed) >= full || !self.have_room());
         if last.is_none() && self.have_room() {
             let disk = fs2::statvfs(&self.dir).ok()?;
-            // Small disks keep a part of themselves free, large ones as much as all files may take.
+            // Leave a tenth of a small disk free, or the full spill capacity on a large one.
             if disk.available_space() > full + self.bytes_max.min(disk.total_space() / FREE_PART) {
                 let (file, bytes) = (tempfile::tempfile_in(&self.dir).ok()?, Arc::clone(&self.bytes));
                 *last = Some(Arc::new(Segment { file, len: AtomicU64::new(0), bytes }));
@@ -93,7 +94,7 @@ impl Files {
         last.clone()
     }
 
-    /// Overwrites the last file.
+    /// Overwrites the current file with garbage.
     #[cfg(test)]
     pub fn damage(&self) {
         let segment = self.last.lock().clone().expect("a file");
@@ -102,7 +103,11 @@ impl Files {
 }
 
 impl Place {
-    /// The array, as it was written.
+    /// Reads the array back.
+    ///
+    /// # Errors
+    ///
+    /// Fails on an I/O error, a checksum mismatch or invalid data.
     pub fn read(&self) -> io::Result<ArrayRef> {
         let mut bytes = vec![0; self.len];
         self.segment.file.read_exact_at(&mut bytes, self.offset)?;

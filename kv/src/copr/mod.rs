@@ -1,14 +1,15 @@
-//! Plans that run where the rows are: scan, filter, partial groups, the first rows of an order.
+//! The coprocessor: runs pushed-down plans (scan, filter, partial aggregation and top-N) on the store that
+//! holds the rows.
 //!
-//! - [`endpoint`]: a request from its checks to its answer.
-//! - [`source`]: visible rows of ranges as batches, within the bounds of a page.
-//! - [`cache`]: what is kept of them for the next scan: [`block`]s of [`column`]s, in memory and in [`files`].
-//! - [`cuts`]: parts of a region for several threads.
-//! - [`page`]: one page: the source, the plan's steps over it, the answer.
-//! - [`pool`]: the threads, apart from those that serve point reads.
+//! - `endpoint`: request validation and dispatch.
+//! - `source`: the visible rows of the ranges, as batches within a page's limits.
+//! - `cache`: the column cache, made of `block`s of `column`s in memory or in `spill` files.
+//! - `split_keys`: divides a region's range among several threads.
+//! - `page`: runs the plan over the source and encodes one page.
+//! - `pool`: worker threads, separate from those that serve point gets.
 //!
-//! A request is answered in pages: an answer that stops early says which part of the ranges it covers, and the caller goes on
-//! behind it. Partial groups and first rows of pages are put together by the caller as those of regions are.
+//! Results are paged: a response that stops early reports the range it covers, and the caller continues after
+//! it. The caller merges the partial aggregates and top-N rows of pages just as it does those of regions.
 
 pub mod block;
 pub mod cache;

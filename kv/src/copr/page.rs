@@ -1,4 +1,4 @@
-//! One page of a plan: its source, the steps over it, and the answer.
+//! Executes one page of a plan: reads the source, runs the plan's steps and encodes the result.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -21,17 +21,17 @@ use rutile_proto::copr;
 
 use super::source::{BATCH_ROWS_MAX, Error, Input, PageBounds, Progress, Source};
 
-/// Bytes of rows in a page.
+/// Maximum size of the rows in a page.
 const PAGE_BYTES_MAX: usize = 4 << 20;
-/// Larger batches travel by themselves.
+/// Size above which batches are not coalesced.
 const JOINED_BYTES_MAX: usize = 128 << 10;
-/// How long a page of rows may take.
+/// Time limit for a page of plain rows.
 const ROWS_TIME: Duration = Duration::from_millis(100);
-/// How long a page of groups or of first rows may take: each page gives all its groups.
+/// Time limit for an aggregation or top-N page. It is longer because every page returns all of its groups.
 const COLLECT_TIME: Duration = Duration::from_secs(1);
-/// A scan that goes on behind so many keys is worth several threads.
+/// Number of scanned keys after which the rest of a scan is worth parallelizing.
 const CUT_AFTER_KEYS: u64 = 32_768;
-/// Memory of the steps of one page.
+/// Memory quota for the steps of one page.
 pub const MEMORY_BYTES_MAX: u64 = 256 << 20;
 
 /// A plan ready to run.
@@ -39,25 +39,30 @@ pub struct PageTask {
     pub plan: StorePlan,
     pub ctx: Arc<EvalContext>,
     pub input: Input,
-    /// Rows asked for at most; 0 for no wish.
+    /// Maximum number of rows requested, or 0 for no limit.
     pub rows_max: u64,
-    /// Threads that may share what this page leaves.
+    /// Number of threads that may share the rest of the scan after this page.
     pub parts: usize,
-    /// The caller does not wait any more.
+    /// Set when the caller has stopped waiting.
     pub cancelled: Arc<AtomicBool>,
 }
 
-/// The answer's message and what was read for it.
+/// An encoded result page and its scan progress.
 pub struct Page {
     pub data: Bytes,
     pub progress: Progress,
-    /// Between the parts of what is left.
+    /// Keys that divide the rest of the scan into parts.
     pub cuts: Vec<Bytes>,
-    /// Nothing of it depended on warnings or failed.
+    /// Whether the page completed without errors or warnings.
     pub clean: bool,
 }
 
-/// Runs a page to its end.
+/// Runs one page to completion.
+///
+/// # Errors
+///
+/// Fails if the scan hits a lock or a storage error, is cancelled, or the result cannot be encoded.
+/// Evaluation errors are returned inside the page.
 pub fn run(task: PageTask) -> Result<Page, Error> {
     let started = Instant::now();
     let PageTask { plan, ctx, mut input, rows_max, parts, cancelled } = task;
@@ -74,7 +79,7 @@ pub fn run(task: PageTask) -> Result<Page, Error> {
     };
     let schema = input.spec.arrow();
     let source = Source::new(input, bounds);
-    // Read while the steps run, and looked at when they are done.
+    // The steps read from the source, and its progress is inspected after they finish.
     let source = Arc::new(Mutex::new(source));
     let failure = Arc::new(Mutex::new(None));
     let rows = rows(&source, &failure, cancelled);
@@ -116,7 +121,7 @@ pub fn run(task: PageTask) -> Result<Page, Error> {
     Ok(Page { data: answer.encode_to_vec().into(), progress, cuts, clean })
 }
 
-/// Few rows of many blocks travel together: each batch costs every operator that it passes.
+/// Coalesces small batches, because every batch has a fixed cost in each operator.
 fn joined(batches: Vec<RecordBatch>, schema: &SchemaRef) -> Result<Vec<RecordBatch>, ExprError> {
     let (mut rows, mut bytes) = (0, 0);
     let fits = |last: &RecordBatch, next: &RecordBatch| {
@@ -132,7 +137,7 @@ fn joined(batches: Vec<RecordBatch>, schema: &SchemaRef) -> Result<Vec<RecordBat
     batches.chunk_by(fits).map(|some| Ok(concat_batches(schema, some)?)).collect()
 }
 
-/// Conditions right behind the scan go into it.
+/// Separates the filters directly above the scan, which are evaluated by the scan itself.
 fn split_filter(steps: Vec<Step>) -> (Vec<rutile_expr::Expr>, Vec<Step>) {
     let mut filter = Vec::new();
     let mut rest = Vec::with_capacity(steps.len());
@@ -145,7 +150,7 @@ fn split_filter(steps: Vec<Step>) -> (Vec<rutile_expr::Expr>, Vec<Step>) {
     (filter, rest)
 }
 
-/// The source's batches as a stream; what is not the evaluation's fault goes into `failure`.
+/// Adapts the source to a stream of batches. Errors other than evaluation errors are stored in `failure`.
 fn rows(
     source: &Arc<Mutex<Source>>,
     failure: &Arc<Mutex<Option<Error>>>,

@@ -1,7 +1,7 @@
-//! Threads for plans, so that a large scan does not hold up the threads that serve point reads.
+//! The coprocessor thread pool, which prevents large scans from blocking the threads that serve point gets.
 //!
-//! Jobs of low priority have threads of their own, which give way to all others ([`background`]). A job runs one page, which is bounded in time: what is waiting gets its turn between the
-//! pages of a large scan.
+//! Low-priority jobs have separate threads that yield to all others. Each job runs one time-limited page, so
+//! queued jobs run between the pages of a large scan.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -11,9 +11,9 @@ use parking_lot::{Condvar, Mutex};
 use rutile_expr::background;
 use rutile_proto::kvrpcpb::CommandPri;
 
-/// Jobs waiting at most; beyond it callers are told to come back.
+/// Maximum number of queued jobs. Beyond it, callers get a busy error.
 const QUEUE_LEN_MAX: usize = 4096;
-/// Of so many jobs taken, one is of normal priority if any waits, so that none waits for ever.
+/// One in this many dequeues prefers a normal-priority job, to prevent starvation.
 const TURNS_PER_NORMAL: u64 = 16;
 /// Deeply nested expressions are evaluated recursively.
 const STACK_BYTES: usize = 8 << 20;
@@ -22,7 +22,7 @@ type Job = Box<dyn FnOnce() + Send>;
 
 #[derive(Default)]
 struct Queues {
-    /// High, then normal.
+    /// The high-priority queue, then the normal-priority queue.
     waiting: [VecDeque<Job>; 2],
     turn: u64,
     stopped: bool,
@@ -61,20 +61,24 @@ impl Shared {
     }
 }
 
-/// A fixed number of threads, and as many that give way to others for what has low priority. They end when the pool is dropped, after the
-/// jobs they have begun.
+/// A fixed number of foreground threads, and as many background threads for low-priority jobs. Dropping the
+/// pool stops them after their current jobs.
 pub struct Pool {
     urgent: Arc<Shared>,
     background: Arc<Shared>,
     threads: Vec<JoinHandle<()>>,
 }
 
-/// Too much is waiting already.
+/// The job queue is full.
 #[derive(Debug)]
 pub struct Full;
 
 impl Pool {
-    /// So many threads.
+    /// Starts `threads` foreground threads and as many background threads.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a thread cannot be spawned.
     pub fn start(threads: usize) -> std::io::Result<Pool> {
         let (urgent, background) = (Arc::<Shared>::default(), Arc::<Shared>::default());
         let spawn = |name: String, shared: &Arc<Shared>, prepare: fn()| {
@@ -96,6 +100,10 @@ impl Pool {
     }
 
     /// Queues a job.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the queue is full.
     pub fn run(&self, priority: CommandPri, job: impl FnOnce() + Send + 'static) -> Result<(), Full> {
         match priority {
             CommandPri::High => self.urgent.add(0, Box::new(job)),
@@ -119,7 +127,7 @@ impl Drop for Pool {
         }
         let own = std::thread::current().id();
         for thread in self.threads.drain(..) {
-            // The last owner may be a job.
+            // The pool may be dropped by one of its own jobs, and a thread cannot join itself.
             if thread.thread().id() != own {
                 let _ = thread.join();
             }
@@ -168,7 +176,7 @@ mod tests {
         }
         let (low, ran) = mpsc::sync_channel(1);
         pool.run(CommandPri::Low, move || low.send(()).unwrap()).unwrap();
-        // Although the thread for the others is held.
+        // The low-priority job runs although the foreground thread is blocked.
         ran.recv().unwrap();
         release.send(()).unwrap();
         let order: Vec<_> = order.iter().take(2).collect();

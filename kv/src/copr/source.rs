@@ -1,6 +1,6 @@
-//! Visible rows of ranges as batches.
+//! The scan source of a coprocessor plan: yields the visible rows of key ranges as Arrow batches.
 //!
-//! They come from the engine, or, where a range is scanned again and again, from its decoded columns ([`super::cache`]).
+//! Rows come from the engine or, for repeatedly scanned ranges, from the column cache.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -26,52 +26,52 @@ use crate::mvcc::scanner::Scanner;
 use crate::raftstore::RegionSnapshot;
 use crate::txn;
 
-/// Rows of the first batch; later ones grow.
+/// Number of rows in the first batch. Later batches grow.
 const BATCH_ROWS_MIN: usize = 64;
 pub const BATCH_ROWS_MAX: usize = 4096;
-/// A batch of long values ends earlier, to stay in the processor's cache.
+/// Size at which a batch of long values ends early, to fit in the CPU cache.
 const BATCH_BYTES_MAX: usize = 1 << 20;
 
-/// A scan that has read so much may leave its columns to the next one.
+/// Number of scanned rows after which a scan starts filling the column cache.
 const KEPT_AFTER_ROWS: u64 = 4096;
 const KEPT_AFTER_BYTES: u64 = 4 << 20;
-/// More ranges are keys that are looked up.
+/// A request with more ranges than this is treated as a lookup rather than a scan.
 const SCANNED_RANGES_MAX: usize = 4;
 
-/// `[start, end)` in request form.
+/// A key range `[start, end)`, in request form.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Range {
     pub start: Bytes,
     pub end: Bytes,
 }
 
-/// When a page ends.
+/// Limits at which a page ends.
 #[derive(Debug, Clone, Copy)]
 pub struct PageBounds {
-    /// Rows given; `usize::MAX` for steps that give fewer than they take.
+    /// Maximum number of output rows. `usize::MAX` for steps that reduce their input.
     pub rows: usize,
     pub bytes: usize,
-    /// Keys looked at.
+    /// Maximum number of scanned keys.
     pub keys: u64,
     pub time: Duration,
 }
 
-/// What to read.
+/// Parameters of a scan.
 pub struct Input {
     pub snapshot: RegionSnapshot,
     pub options: ReadOptions,
-    /// In scan order.
+    /// The ranges, in scan order.
     pub ranges: VecDeque<Range>,
     pub desc: bool,
     pub spec: Arc<ScanSpec>,
     pub ctx: Arc<EvalContext>,
     /// Conditions on the scan's columns.
     pub filter: Vec<Expr>,
-    /// The columns that are needed of rows that pass.
+    /// Indexes of the columns needed from rows that pass the filter.
     pub wanted: Vec<usize>,
-    /// What is decoded may be asked for again.
+    /// Whether decoded columns may be added to the column cache.
     pub keeps: bool,
-    /// What earlier scans have decoded.
+    /// The store's column cache.
     pub cache: Arc<ColumnCache>,
 }
 
@@ -81,33 +81,35 @@ impl Input {
     }
 }
 
-/// What has been read so far.
+/// Progress and statistics of a scan.
 #[derive(Debug, Default, Clone)]
 pub struct Progress {
     pub scanned_keys: u64,
     pub scanned_bytes: u64,
-    /// Of the keys, those whose columns were decoded already.
+    /// Number of scanned keys served from the column cache.
     pub kept_keys: u64,
-    /// Of these, those that came from files, and those of blocks in which no row could pass.
+    /// Number of cached keys read from spill files.
     pub filed_keys: u64,
+    /// Number of cached keys skipped because no row of their block could pass the filter.
     pub skipped_keys: u64,
-    /// Where the scan stopped before its end: the first key not read (the end of what is not read, backwards).
+    /// Where the scan stopped early: the first unread key, or the end of the unread part in a descending
+    /// scan.
     pub stopped_at: Option<Bytes>,
-    /// Of a key that was read, a version newer than the snapshot was met.
+    /// Whether a scanned key had a version newer than the snapshot.
     pub newer_seen: bool,
 }
 
-/// What can stop a page.
+/// An error that ends a page.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error(transparent)]
     Txn(#[from] txn::Error),
     #[error(transparent)]
     Expr(#[from] rutile_expr::Error),
-    /// A file of kept columns is damaged; the engine has their rows.
-    #[error("kept columns: {0}")]
+    /// A spill file of the column cache is unreadable. The rows can still be read from the engine.
+    #[error("column cache: {0}")]
     Unreadable(std::io::Error),
-    /// The caller does not wait any more.
+    /// The caller has stopped waiting.
     #[error("cancelled")]
     Cancelled,
 }
@@ -118,25 +120,25 @@ impl From<crate::mvcc::Error> for Error {
     }
 }
 
-/// Reads batch by batch. Batches are coded ([`coded`]), and have the wanted columns only.
+/// Reads a scan batch by batch. Batches may be dictionary-encoded and contain only the projected columns.
 pub struct Source {
     input: Input,
-    /// Of each condition of the filter.
+    /// The zone map filter of each filter condition, if it has one.
     limits: Vec<Option<Limits>>,
-    /// Over the first range.
+    /// Scanner over the first range.
     scanner: Option<Scanner>,
     decoder: ScanDecoder,
-    /// Of the pairs in the decoder.
+    /// Size of the pairs in the decoder.
     decoded_bytes: usize,
-    /// The first range; `None` where nothing is to be kept.
+    /// The first range, or `None` if the scan must not fill the cache.
     scanned: Option<Range>,
     reading: Option<Reading>,
-    /// Rows are looked up: there are few in each of many ranges.
+    /// Whether the request is a lookup of a few rows in each of many ranges.
     looks_up: bool,
-    /// It has come so far that it keeps what it reads.
+    /// Whether the scan has read enough to start filling the cache.
     is_long: bool,
     batch_rows: usize,
-    /// A kept block of so many rows is being read, for further columns.
+    /// Row count of the cached block being reread for additional columns, or 0.
     block_rows: usize,
     bounds: PageBounds,
     started: Instant,
@@ -146,12 +148,12 @@ pub struct Source {
 }
 
 impl Source {
-    /// A source at the beginning of its ranges.
+    /// Creates a source positioned at the start of its ranges.
     #[must_use]
     pub fn new(mut input: Input, bounds: PageBounds) -> Source {
         input.ranges.retain(|range| range.start < range.end);
         let plain = input.options.isolation == IsolationLevel::Si && input.options.access_locks.is_empty();
-        // What is kept belongs to one table.
+        // Cache entries are per table.
         let table =
             |range: Option<&Range>| range.and_then(|range| range.start.get(..PREFIX_LEN).map(<[u8]>::to_vec));
         let is_of_one = table(input.ranges.front()) == table(input.ranges.back());
@@ -185,13 +187,18 @@ impl Source {
         }
     }
 
-    /// What has been read so far.
+    /// Returns the progress so far.
     #[must_use]
     pub fn progress(&self) -> &Progress {
         &self.progress
     }
 
-    /// Keys that cut what the page has left into so many parts at most, between kept blocks.
+    /// Returns keys that split the unread ranges into at most `parts` parts, aligned to cached block
+    /// boundaries.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the engine cannot be read.
     pub fn cuts(&self, parts: usize) -> Result<Vec<Bytes>, Error> {
         let (Some(start), Some(last)) = (&self.progress.stopped_at, self.input.ranges.back()) else {
             return Ok(Vec::new());
@@ -216,7 +223,12 @@ impl Source {
         self.reading.is_some() && self.scanned.is_some()
     }
 
-    /// The next rows that pass the filter; `None` at the end of the ranges, or of the page.
+    /// Returns the next batch of rows that pass the filter, or `None` at the end of the ranges or of the
+    /// page.
+    ///
+    /// # Errors
+    ///
+    /// Fails on a blocking lock, a storage or evaluation error, or cancellation.
     pub fn next(&mut self) -> Result<Option<RecordBatch>, Error> {
         loop {
             self.input.ctx.check_killed()?;
@@ -240,16 +252,16 @@ impl Source {
         }
     }
 
-    /// Goes on at the beginning of the ranges, in a block or in the engine.
+    /// Reads the next segment of the ranges, from a cached block or from the engine.
     fn step(&mut self) -> Result<Option<RecordBatch>, Error> {
         let Some(reading) = self.reading.as_ref().filter(|_| self.scanner.is_none()) else {
             return self.read();
         };
         let (taken, block) = match reading.next(&self.input.ranges) {
             Piece::Unread { end, rows } => return self.read_to(&end, rows),
-            // To patch a block costs more than to read a few rows.
+            // Patching a block costs more than reading a few rows.
             Piece::Changed { block, .. } if self.looks_up => return self.read_to(&block.range.end, 0),
-            // Rows come in their order.
+            // Emit the rows already decoded first, to preserve order.
             _ if self.decoder.rows() > 0 => return self.decoded(),
             Piece::Kept { block, ranges } => (self.take(&block, ranges, 0), block),
             Piece::Changed { block, keys } => {
@@ -257,14 +269,15 @@ impl Source {
             }
         };
         if let (Err(Error::Unreadable(error)), Some(reading)) = (&taken, &self.reading) {
-            tracing::warn!(%error, "kept columns cannot be read from their file; they are decoded anew");
+            tracing::warn!(%error, "failed to read a column cache spill file; reading from the engine instead");
             reading.forget(&block);
             return self.read_to(&block.range.end, 0);
         }
         taken
     }
 
-    /// A kept block with what has changed in the first range read anew, which takes its place.
+    /// Rereads a cached block's changed keys in the first range, and replaces the block in the cache if
+    /// possible.
     fn patch(&mut self, block: &Block, keys: &[Vec<u8>]) -> Result<Arc<Block>, Error> {
         let Input { snapshot, options, ctx, ranges, .. } = &self.input;
         let part =
@@ -278,7 +291,8 @@ impl Source {
         Ok(block)
     }
 
-    /// The rows that a block has of the first so many ranges; `changed` were read anew.
+    /// Returns a block's rows for the first `ranges` ranges. `changed` is the number of rows that were
+    /// reread.
     fn take(&mut self, block: &Block, ranges: usize, changed: usize) -> Result<Option<RecordBatch>, Error> {
         let Some(columns) = block.columns(&self.input.spec) else {
             return self.read_to(&block.range.end, block.rows);
@@ -309,7 +323,8 @@ impl Source {
         Ok(found)
     }
 
-    /// The rows that pass the filter, if any does, of columns as they are stored. Conditions with a verdict hold for all.
+    /// Filters and projects stored columns, or returns `None` if no row passes. Conditions already decided by
+    /// the zone map are skipped.
     fn filtered(
         &self,
         arrays: Vec<ArrayRef>,
@@ -325,7 +340,7 @@ impl Source {
         Ok((passing.count_set_bits() > 0).then(|| dictionary::select(&all, &passing, wanted)).transpose()?)
     }
 
-    /// What the first range has behind `end` becomes the second one.
+    /// Splits the first range in two at `end`.
     fn cut_first_range(&mut self, end: &Bytes) {
         let first = &mut self.input.ranges[0];
         if *end < first.end {
@@ -334,14 +349,16 @@ impl Source {
         }
     }
 
-    /// Begins to read the engine up to a key; `block_rows` are expected there if it is the end of a block.
+    /// Starts reading from the engine up to `end`. `block_rows` is the expected row count if `end` is the end
+    /// of a block.
     fn read_to(&mut self, end: &Bytes, block_rows: usize) -> Result<Option<RecordBatch>, Error> {
         self.cut_first_range(end);
         self.block_rows = block_rows;
         self.read()
     }
 
-    /// Decodes pairs of the first range. Those of short ranges wait for more, unless they are kept.
+    /// Decodes pairs of the first range. Rows of short ranges accumulate into one batch, unless they are
+    /// being cached.
     fn read(&mut self) -> Result<Option<RecordBatch>, Error> {
         let mut covered = self.input.ranges[0].clone();
         let mut keys = self.keeps().then(BinaryBuilder::new);
@@ -379,7 +396,7 @@ impl Source {
         if rows > 0 && (more || self.keeps()) { self.decoded() } else { Ok(None) }
     }
 
-    /// Fills the decoder; false if the scanner ends before.
+    /// Fills the decoder. Returns `false` if the scanner is exhausted first.
     fn decode(&mut self, scanner: &mut Scanner, mut keys: Option<&mut BinaryBuilder>) -> Result<bool, Error> {
         let (wanted, bytes_max) = match std::mem::take(&mut self.block_rows) {
             0 => (self.batch_rows, BATCH_BYTES_MAX),
@@ -409,14 +426,14 @@ impl Source {
         Ok(more)
     }
 
-    /// What passes of the rows in the decoder.
+    /// Drains the decoder and returns the rows that pass the filter.
     fn decoded(&mut self) -> Result<Option<RecordBatch>, Error> {
         let (rows, arrays) = (self.decoder.rows(), self.decoder.finish_stored());
         self.decoded_bytes = 0;
         self.filtered(arrays, rows, &[])
     }
 
-    /// A scan that has come far keeps what it reads from here on, and leaves the engine's cache to others.
+    /// Once the scan is long, starts filling the column cache and stops filling the engine's block cache.
     fn consider_keeping(&mut self) {
         let is_long =
             self.progress.scanned_keys >= KEPT_AFTER_ROWS || self.progress.scanned_bytes >= KEPT_AFTER_BYTES;
@@ -428,7 +445,7 @@ impl Source {
     }
 }
 
-/// Some rows of arrays.
+/// Selects the given row ranges from each array.
 fn picked(arrays: Vec<ArrayRef>, places: &[Rows]) -> Result<Vec<ArrayRef>, rutile_expr::Error> {
     if let [rows] = places {
         let slice = |array: ArrayRef| {

@@ -1,4 +1,4 @@
-//! Requests over one region without replication.
+//! Coprocessor tests against a single unreplicated region.
 
 mod histories;
 
@@ -45,7 +45,7 @@ fn blob() -> FieldType {
     FieldType::varchar(1000, rutile_expr::Collation::Binary)
 }
 
-/// The handle, an integer and a text.
+/// Returns a scan of the handle, an integer column and a text column.
 fn spec() -> Arc<ScanSpec> {
     let stored =
         |id, field_type| ScanColumn { field_type, from: ColumnFrom::Stored { id, missing: Datum::Int(0) } };
@@ -92,7 +92,7 @@ impl Store {
         Store { endpoint: endpoint(&txns, 64 << 20, 0), txns, kv }
     }
 
-    /// Rows without a value are deleted.
+    /// Prewrites rows. An empty value is a delete.
     async fn prewrite(&self, start_ts: u64, rows: &[(i64, Bytes)]) {
         let mutation = |(handle, value): &(i64, Bytes)| Mutation {
             op: if value.is_empty() { Op::Del } else { Op::Put } as i32,
@@ -126,12 +126,12 @@ impl Store {
         assert_eq!(self.txns.commit(&commit).await.unwrap().error, None);
     }
 
-    /// The same data behind an endpoint that keeps no columns.
+    /// Returns an endpoint over the same data without a column cache.
     fn without_cache(&self) -> Store {
         self.with_room(0, 0)
     }
 
-    /// The same data behind an endpoint with room for so many bytes of columns.
+    /// Returns an endpoint over the same data with the given column cache capacities, in bytes.
     fn with_room(&self, in_memory: usize, in_files: u64) -> Store {
         let (txns, kv) = (self.txns.clone(), Arc::clone(&self.kv));
         Store { endpoint: endpoint(&txns, in_memory, in_files), txns, kv }
@@ -141,7 +141,7 @@ impl Store {
         self.endpoint.handle(request).await.expect("the kind is known")
     }
 
-    /// The rows of one page.
+    /// Returns the rows of one page.
     async fn rows(&self, request: coprocessor::Request) -> (Vec<Vec<Datum>>, coprocessor::Response) {
         let response = self.ask(request).await;
         (rows_of(&response), response)
@@ -168,7 +168,7 @@ fn rows_of(response: &coprocessor::Response) -> Vec<Vec<Datum>> {
 
 async fn filled(count: i64) -> Store {
     let store = Store::new();
-    // Every third value is too long to lie in the version's record.
+    // Every third value is too long to be inlined in its write record.
     let text = |i: i64| if i % 3 == 0 { "long".repeat(100) } else { format!("text {i}") };
     let rows: Vec<_> = (1..=count).map(|i| (i, row_of(i % 10, &text(i)))).collect();
     store.write(10, 20, &rows).await;
@@ -244,8 +244,8 @@ async fn versions_and_locks() {
     store.prewrite(60, &[(6, row_of(88, "locked"))]).await;
     assert_eq!(store.rows(request(Vec::new(), false, 55)).await.0.len(), 10);
     let response = store.ask(request(Vec::new(), false, 65)).await;
-    assert_eq!(response.locked.expect("a lock in the way").lock_version, 60);
-    // Known to commit later than the read.
+    assert_eq!(response.locked.expect("a blocking lock").lock_version, 60);
+    // The lock's transaction is known to commit after the read.
     let mut bypassing = request(Vec::new(), false, 65);
     bypassing.context = Some(Context { resolved_locks: vec![60], ..Context::default() });
     assert_eq!(store.rows(bypassing).await.0.len(), 10);
@@ -263,7 +263,7 @@ async fn unchanged_data_need_not_be_computed_again() {
     store.write(40, 50, &[(5, row_of(77, "new"))]).await;
     let again = store.ask(asked).await;
     assert!(!again.is_cache_hit);
-    // The next snapshot sees more than this one.
+    // A later snapshot would see more than this one.
     assert!(!again.can_be_cached);
 }
 
@@ -312,7 +312,7 @@ async fn bad_requests_are_refused_with_a_reason() {
     assert!(refused(&|r| r.data = outside.clone()).await.contains("no column 99"));
     let newer = changed(&|plan| plan.version = 99);
     assert!(refused(&|r| r.data = newer.clone()).await.contains("version 99"));
-    // A call with too few arguments ends its request, not the store.
+    // A call with too few arguments fails only its request, not the store.
     let short = changed(&|plan| {
         filter(plan, &|expr| {
             expr.nodes.remove(0);

@@ -1,40 +1,40 @@
-//! What can go wrong below replication.
+//! Storage engine errors.
 
 use std::path::PathBuf;
 
-/// Result of the engine floor.
+/// Result type of the engine layer.
 pub type Result<T> = std::result::Result<T, Error>;
 
-/// An engine error. None of them can be retried: the store stops on all of them.
+/// A storage engine error. None is retryable; the store stops on any of them.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum Error {
-    /// A file holds other bytes than were written. The message names the file.
+    /// A file is corrupt. The message names the file.
     #[error("data corruption: {0}")]
     Corruption(String),
-    /// The directory belongs to a running process.
+    /// The directory is locked by another process.
     #[error("{dir} is in use by another process")]
     Locked {
         /// The store's directory.
         dir: PathBuf,
     },
-    /// The file system said no.
+    /// A file system operation failed.
     #[error("{path}: {reason}")]
     Io {
-        /// What was touched.
+        /// The affected path.
         path: PathBuf,
-        /// Why it failed.
+        /// The error message.
         reason: String,
     },
-    /// Anything else that RocksDB reports.
+    /// Any other RocksDB error.
     #[error("storage engine: {0}")]
     Rocks(String),
-    /// Anything else that raft-engine reports.
+    /// Any other raft-engine error.
     #[error("raft log: {0}")]
     RaftLog(String),
 }
 
 impl Error {
-    /// From an I/O error on `path`.
+    /// Wraps an I/O error on `path`.
     pub fn io(path: impl Into<PathBuf>, e: &std::io::Error) -> Self {
         Error::Io { path: path.into(), reason: e.to_string() }
     }

@@ -1,8 +1,10 @@
-//! Compactions leave old versions out: what they read anyway costs no search, no raft entry and no write of its own.
+//! The GC compaction filter, which drops old MVCC versions during compaction without extra reads, Raft
+//! entries or writes. Its counterpart is TiKV's `WriteCompactionFilter`.
 //!
-//! Replicas compact at different times, so only records go whose absence no read at or above the safe point can tell, whatever else
-//! the replica has or has not applied yet: marks, and versions beneath another one. A key's newest removal stays, and so do versions whose
-//! values lie in another column family: these go through raft (`txn/gc.rs`).
+//! Replicas compact at different times. The filter therefore drops only records that no read at or above the
+//! safe point can observe, regardless of what the replica has applied: Lock and Rollback records, and
+//! versions shadowed by a newer one. It keeps a key's latest delete and versions whose values are in the
+//! default column family; `txn::gc` removes those through Raft.
 
 use std::ffi::CStr;
 use std::sync::Arc;
@@ -17,23 +19,24 @@ use super::{Cf, Engine, IterOptions, Result};
 
 const NAME: &CStr = c"rutile.Garbage";
 
-/// What a record of the write family is, as far as it matters here.
+/// Classification of a write record, for GC purposes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Record {
-    /// A value within the record, or a removal.
+    /// A put with an inline value, or a delete.
     Version,
-    /// A value that lies elsewhere.
+    /// A put whose value is in the default column family.
     LongVersion,
-    /// Of a lock or a rollback: readers step over it.
+    /// A Lock or Rollback record, which readers skip.
     Mark,
 }
 
-/// What is garbage. The engine does not know the form of records.
+/// Defines which records are garbage. The caller supplies it, because the engine does not know the record
+/// format.
 #[derive(Clone, Copy, Debug)]
 pub struct GarbageRule {
-    /// Nobody reads below it.
+    /// The GC safe point, below which there are no reads.
     pub safe_point: Timestamp,
-    /// `None` for what is no record.
+    /// Classifies a record, or returns `None` if it cannot be parsed.
     pub record: fn(&[u8]) -> Option<Record>,
 }
 
@@ -43,10 +46,10 @@ impl Default for GarbageRule {
     }
 }
 
-/// Judges records of the write family in their order.
+/// Decides which records of the write column family to drop. Records must be passed in key order.
 pub struct GarbageFilter {
     rule: GarbageRule,
-    /// The last key of which a version at or below the safe point was seen.
+    /// The last key for which a version at or below the safe point was seen.
     covered: Vec<u8>,
 }
 
@@ -56,7 +59,7 @@ impl GarbageFilter {
         GarbageFilter { rule, covered: Vec::new() }
     }
 
-    /// Whether a compaction may leave the next record out.
+    /// Returns whether a compaction may drop the next record.
     pub fn drops(&mut self, key: &[u8], value: &[u8]) -> bool {
         let Some((key, ts)) = key.split_last_chunk::<TS_SIZE_BYTES>() else { return false };
         if Timestamp(!u64::from_be_bytes(*ts)) > self.rule.safe_point {
@@ -84,7 +87,7 @@ impl CompactionFilter for GarbageFilter {
     }
 }
 
-/// The rule that compactions begin with.
+/// Creates the filter for each compaction from the current rule.
 #[derive(Clone, Default)]
 pub(super) struct Garbage(Arc<Mutex<GarbageRule>>);
 
@@ -101,24 +104,30 @@ impl CompactionFilterFactory for Garbage {
 }
 
 impl Engine {
-    /// For compactions from now on. What they leave out is gone for snapshots, too, that were taken before.
+    /// Sets the rule for future compactions. The safe point never decreases. Dropped records also disappear
+    /// from snapshots taken earlier.
     pub fn set_garbage_rule(&self, rule: GarbageRule) {
         let mut known = self.inner.garbage.0.lock();
         *known = GarbageRule { safe_point: rule.safe_point.max(known.safe_point), ..rule };
     }
 
-    /// Nothing else has been left out.
+    /// Returns the current rule. Compactions have dropped only records that it allows.
     #[must_use]
     pub fn garbage_rule(&self) -> GarbageRule {
         *self.inner.garbage.0.lock()
     }
 
-    /// Compacts the write family now.
+    /// Compacts the write column family immediately.
     pub fn compact_versions(&self) {
         self.inner.db.compact_range_cf(self.inner.handle(Cf::Write), None::<&[u8]>, None::<&[u8]>);
     }
 
-    /// The data keys of a record of the write family and of all older ones of its key, as far as they are there.
+    /// Returns the data keys of the write record `newest` and of all older records of the same key that still
+    /// exist.
+    ///
+    /// # Errors
+    ///
+    /// Fails if RocksDB cannot be read.
     pub fn versions_from(&self, newest: &[u8]) -> Result<Vec<Vec<u8>>> {
         let key = &newest[..newest.len().saturating_sub(TS_SIZE_BYTES)];
         let upper = [key, &[u8::MAX; TS_SIZE_BYTES + 1]].concat();

@@ -1,4 +1,4 @@
-//! What a crash leaves of an engine's files; for tests of recovery.
+//! Crash images of an engine's files, for recovery tests.
 
 use std::io::{ErrorKind, Result};
 use std::path::{Path, PathBuf};
@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 
 use super::Engine;
 
-/// How long whoever still reads may keep a closed engine's files open.
+/// Maximum time to wait for remaining readers to release a closed engine.
 const CLOSE_MAX: Duration = Duration::from_secs(30);
 
-/// The files as they were at one moment, beside the engine's directory.
+/// A point-in-time copy of an engine's files, stored next to its directory.
 #[must_use]
 pub struct Image {
     files: PathBuf,
@@ -19,11 +19,12 @@ pub struct Image {
 }
 
 impl Engine {
-    /// Keeps what a killed process would leave now. An engine that is closed writes what only memory held; [`Image::restore`] takes that
-    /// back.
+    /// Captures the files that a crash at this moment would leave. Closing an engine flushes its memtables;
+    /// [`CrashImage::restore`] undoes that.
     ///
     /// # Errors
-    /// When files cannot be copied.
+    ///
+    /// Fails if the files cannot be copied.
     pub fn image(&self) -> Result<Image> {
         let image = Image {
             files: self.dir().to_owned(),
@@ -36,10 +37,11 @@ impl Engine {
 }
 
 impl Image {
-    /// Puts the files in the place of those that an engine, closed since, has left.
+    /// Replaces the files of the engine, which must have been closed, with this image.
     ///
     /// # Errors
-    /// When files cannot be moved, or somebody holds the engine on and on.
+    ///
+    /// Fails if the files cannot be moved or the engine is not released in time.
     pub fn restore(self) -> Result<()> {
         let begun = Instant::now();
         while self.open.strong_count() > 0 {
@@ -55,7 +57,7 @@ impl Image {
 
 fn copy_files(from: &Path, to: &Path) -> Result<()> {
     std::fs::create_dir(to)?;
-    // Table files before and after the manifest that names them: background threads go on.
+    // Link the SST files both before and after copying the manifest, because background compactions continue.
     for tables in [true, false, true] {
         for entry in std::fs::read_dir(from)? {
             let path = entry?.path();
@@ -68,7 +70,7 @@ fn copy_files(from: &Path, to: &Path) -> Result<()> {
             } else {
                 std::fs::copy(&path, to.join(name)).map(drop)
             } {
-                // There already, or gone since.
+                // The file was already linked or has since been deleted.
                 Err(e) if matches!(e.kind(), ErrorKind::NotFound | ErrorKind::AlreadyExists) => {}
                 copied => copied?,
             }

@@ -1,7 +1,7 @@
-//! For simulations: log files whose unsynced bytes a crash can take.
+//! A file system for simulations, in which a crash loses unsynced log writes.
 //!
-//! Everything goes to real files. At a crash, what was written since the last sync of its file is cut at a sector, and what lies behind
-//! the cut reads as zeros, as the space that a file system had set aside does.
+//! All writes go to real files. On a crash, the data written since each file's last sync is cut at a sector
+//! boundary, and the rest reads as zeros, like preallocated space.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Result, Seek, SeekFrom, Write};
@@ -12,7 +12,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use raft_engine::env::{DefaultFileSystem, FileSystem, Handle, Permission, WriteExt};
 
-/// A disk writes a sector whole or not at all.
+/// Disks write a sector atomically.
 const SECTOR_SIZE_BYTES: usize = 512;
 
 type Inner = DefaultFileSystem;
@@ -20,9 +20,9 @@ type Files = Arc<Mutex<State>>;
 
 #[derive(Default)]
 struct State {
-    /// The machine is off: nothing has an effect any more.
+    /// Whether the machine has crashed, so that all further operations are ignored.
     off: bool,
-    /// What was written since the last sync, as offsets and lengths in order.
+    /// The writes to each file since its last sync, as `(offset, length)` in order.
     unsynced: BTreeMap<PathBuf, Vec<(usize, usize)>>,
 }
 
@@ -31,7 +31,8 @@ struct State {
 pub(crate) struct LossyFs(Files);
 
 impl LossyFs {
-    /// Switches the machine off. Of each file's unsynced bytes `kept(n)` of `n` are on the disk, rounded down to a sector.
+    /// Simulates a power failure. Of a file's `n` unsynced bytes, `surviving(n)` reach the disk, rounded down
+    /// to a sector.
     pub(crate) fn crash(&self, mut kept: impl FnMut(usize) -> usize) -> Result<()> {
         let mut state = self.0.lock();
         state.off = true;
@@ -55,7 +56,7 @@ fn lose(path: &Path, writes: &[(usize, usize)], mut keep: usize) -> Result<()> {
         if whole == *len {
             continue;
         }
-        // What follows the first cut is gone as well.
+        // All writes after the first cut are lost too.
         keep = 0;
         let cut = ((offset + whole) / SECTOR_SIZE_BYTES * SECTOR_SIZE_BYTES).max(*offset);
         file.write_all_at(&vec![0; offset + len - cut], cut as u64)?;
@@ -100,7 +101,7 @@ impl Write for LossyWriter {
             return Ok(buf.len());
         }
         let written = self.inner.write(buf)?;
-        // Zeros ahead of the end read the same when they are lost.
+        // Preallocation zeros read the same whether or not they are lost.
         if buf.iter().any(|byte| *byte != 0) {
             state.unsynced.entry(self.handle.path.clone()).or_default().push((self.offset, written));
         }

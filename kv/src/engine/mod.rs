@@ -1,7 +1,7 @@
-//! The storage engine of a store: one RocksDB for the state machines, one raft-engine for the raft logs.
+//! The storage engine of a store: one RocksDB for the state machines and one raft-engine for the Raft logs.
 //!
-//! The raft log is the durable truth. RocksDB runs without a write-ahead log: what a crash takes out of its
-//! memtables is applied again from the raft log, which is only truncated below the flushed applied index.
+//! The Raft log provides durability. RocksDB runs without a write-ahead log: memtable contents lost in a
+//! crash are reapplied from the Raft log, which is truncated only below the flushed applied index.
 
 mod error;
 mod garbage;
@@ -27,7 +27,7 @@ pub use sst::{SstOptions, SstWriter};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Cf {
-    /// Long values of transactions at `mce(key) ‖ !start_ts`; raw data.
+    /// Long transactional values, at `mce(key) ‖ !start_ts`, and raw data.
     Default = 0,
     /// Locks at `mce(key)`.
     Lock = 1,
@@ -38,12 +38,12 @@ pub enum Cf {
 }
 
 impl Cf {
-    /// Those that hold user data.
+    /// The column families that hold user data.
     pub const DATA: [Cf; 3] = [Cf::Default, Cf::Lock, Cf::Write];
-    /// All of them.
+    /// All column families.
     pub const ALL: [Cf; 4] = [Cf::Default, Cf::Lock, Cf::Write, Cf::Raft];
 
-    /// The name in RocksDB and on the wire.
+    /// Returns the name used in RocksDB and on the wire.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -54,7 +54,7 @@ impl Cf {
         }
     }
 
-    /// By its name; the empty name is the default family, as in kvrpcpb.
+    /// Looks up a column family by name. As in kvrpcpb, the empty name means the default family.
     #[must_use]
     pub fn from_name(name: &str) -> Option<Cf> {
         match name {

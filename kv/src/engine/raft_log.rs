@@ -1,7 +1,13 @@
-//! The raft logs of all regions in one raft-engine.
+//! The Raft logs of all regions, stored in one raft-engine.
 //!
-//! Per region: its entries; under `h` the hard state; under `t` the truncated state; under `s`, while a snapshot is being applied, the
-//! region as the snapshot has it. Region id 0 holds, under `i`, the store's identity. Compaction commands travel only in synced batches, so that a hole in the log is never legal.
+//! Besides its entries, each region has these keys:
+//!
+//! - `h`: the hard state.
+//! - `t`: the truncated state.
+//! - `s`: the snapshot's region metadata, while a snapshot is being applied.
+//!
+//! Region id 0 holds the store identity under `i`. Compaction commands are written only in synced batches, so
+//! a gap in the log is always corruption.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -46,14 +52,19 @@ impl MessageExt for EntryCodec {
 /// The raft logs of a store. Cheap to clone.
 #[derive(Clone)]
 pub struct RaftLog {
-    /// `None` once closed.
+    /// The engine, or `None` once closed.
     engine: Arc<RwLock<Option<Logs>>>,
     dir: Arc<Path>,
 }
 
 impl RaftLog {
-    /// Opens or creates the logs in `dir`. Every record of every file is verified first: a record torn by a crash at the very end is
-    /// cut off, everything else that is wrong is [`Error::Corruption`] naming the file.
+    /// Opens or creates the logs in `dir`. Every record is verified first, and a torn record at the very end
+    /// is truncated.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Error::Corruption`], naming the file, for any other damage, and `Error::Locked` if the
+    /// directory is in use. Also fails on I/O errors.
     pub fn open(dir: &Path, config: &RaftLogConfig) -> Result<Self> {
         #[cfg(not(test))]
         let fs = LogFs {};
@@ -62,7 +73,7 @@ impl RaftLog {
         Self::open_on(dir, config, fs)
     }
 
-    /// As [`RaftLog::open`], on another file system.
+    /// Like [`RaftLog::open`], but on the given file system.
     pub(crate) fn open_on(dir: &Path, config: &RaftLogConfig, fs: LogFs) -> Result<Self> {
         std::fs::create_dir_all(dir).map_err(|e| Error::io(dir, &e))?;
         let marker = CleanMarker::read(dir)?;
@@ -74,7 +85,7 @@ impl RaftLog {
             target_file_size: ReadableSize(config.file_size.bytes()),
             purge_threshold: ReadableSize(config.purge_threshold.bytes()),
             recovery_threads: 2,
-            // Old bytes behind the end of the log would look like corruption to the verification.
+            // The verification would mistake stale bytes in a recycled file for corruption.
             enable_log_recycle: false,
             ..Default::default()
         };
@@ -90,7 +101,11 @@ impl RaftLog {
         }
     }
 
-    /// Closes the files and notes that they are complete, so that the next start can insist on every byte.
+    /// Closes the files and writes the clean-shutdown marker, so that the next start can verify every byte.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the marker cannot be written.
     pub fn close(&self) -> Result<()> {
         match self.engine.write().take() {
             Some(engine) => {
@@ -108,61 +123,97 @@ impl RaftLog {
         }
     }
 
-    /// The directory.
+    /// Returns the log directory.
     #[must_use]
     pub fn dir(&self) -> &Path {
         &self.dir
     }
 
-    /// An empty batch.
+    /// Creates an empty batch.
     #[must_use]
     pub fn batch(&self) -> RaftLogBatch {
         RaftLogBatch { batch: LogBatch::default() }
     }
 
-    /// Appends a batch; with `sync` it is on disk when this returns. The batch is empty afterwards.
+    /// Appends a batch and clears it. With `sync`, it is durable when this returns.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the log is closed or the write fails.
     pub fn write(&self, batch: &mut RaftLogBatch, sync: bool) -> Result<()> {
         self.with(|engine| engine.write(&mut batch.batch, sync)).map(drop)
     }
 
-    /// The store's identity.
+    /// Returns the store identity.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the log is closed or the record is corrupt.
     pub fn ident(&self) -> Result<Option<StoreIdent>> {
         self.decoded(RegionId(STORE_KEY_SPACE), IDENT_KEY)
     }
 
-    /// A region's hard state.
+    /// Returns a region's hard state.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the log is closed or the record is corrupt.
     pub fn hard_state(&self, region_id: RegionId) -> Result<Option<HardState>> {
         self.with(|engine| engine.get_message(region_id.get(), HARD_STATE_KEY))
     }
 
-    /// What was cut off a region's log.
+    /// Returns a region's truncated state.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the log is closed or the record is corrupt.
     pub fn truncated(&self, region_id: RegionId) -> Result<Option<RaftTruncatedState>> {
         self.decoded(region_id, TRUNCATED_KEY)
     }
 
-    /// The snapshot that is being applied to a region; its index and term are those of the truncated state.
+    /// Returns the snapshot being applied to a region. Its index and term are those of the truncated state.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the log is closed or the record is corrupt.
     pub fn applying(&self, region_id: RegionId) -> Result<Option<RaftSnapshotData>> {
         self.decoded(region_id, APPLYING_KEY)
     }
 
-    /// All regions of which something is kept.
+    /// Returns the ids of all regions with stored data.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the log is closed.
     pub fn regions(&self) -> Result<Vec<RegionId>> {
         let mut regions = self.with(|engine| Ok(engine.raft_groups()))?;
         regions.retain(|id| *id != STORE_KEY_SPACE);
         Ok(regions.into_iter().map(RegionId).collect())
     }
 
-    /// Index of the last entry.
+    /// Returns the index of a region's last entry.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the log is closed.
     pub fn last_index(&self, region_id: RegionId) -> Result<Option<u64>> {
         self.with(|engine| Ok(engine.last_index(region_id.get())))
     }
 
-    /// One entry.
+    /// Returns the entry at `index`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the log is closed or the entry cannot be read.
     pub fn entry(&self, region_id: RegionId, index: u64) -> Result<Option<Entry>> {
         self.with(|engine| engine.get_entry::<EntryCodec>(region_id.get(), index))
     }
 
-    /// The entries `[low, high)`, at least one and at most `bytes_max` bytes.
+    /// Returns the entries in `[low, high)`, limited to `bytes_max` bytes but at least one entry.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the log is closed, or the entries are compacted, missing or unreadable.
     pub fn entries(
         &self,
         region_id: RegionId,
@@ -177,18 +228,26 @@ impl RaftLog {
         Ok(entries)
     }
 
-    /// Whether nothing was ever written.
+    /// Returns whether the log holds no data.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the log is closed.
     pub fn is_empty(&self) -> Result<bool> {
         self.with(|engine| Ok(engine.is_empty()))
     }
 
-    /// Bytes of all files.
+    /// Returns the total size of the log files.
     #[must_use]
     pub fn used_size_bytes(&self) -> u64 {
         self.with(|engine| Ok(engine.get_used_size() as u64)).unwrap_or(0)
     }
 
-    /// Removes files that hold nothing needed; returns the regions whose logs stand in the way.
+    /// Removes obsolete files and returns the regions whose logs prevent further purging.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the log is closed or a file operation fails.
     pub fn purge(&self) -> Result<Vec<RegionId>> {
         Ok(self.with(Logs::purge_expired_files)?.into_iter().map(RegionId).collect())
     }
@@ -215,51 +274,76 @@ pub struct RaftLogBatch {
 }
 
 impl RaftLogBatch {
-    /// Whether nothing is in it.
+    /// Returns whether the batch is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.batch.is_empty()
     }
 
     /// Sets the store's identity.
+    ///
+    /// # Errors
+    ///
+    /// Fails if raft-engine cannot encode the data or add it to the batch.
     pub fn put_ident(&mut self, ident: &StoreIdent) -> Result<()> {
         Ok(self.batch.put(STORE_KEY_SPACE, IDENT_KEY.to_vec(), ident.encode_to_vec())?)
     }
 
-    /// Appends entries to a region's log, replacing what was there from the first of them on.
+    /// Appends entries to a region's log, replacing any existing entries from the first new index on.
+    ///
+    /// # Errors
+    ///
+    /// Fails if raft-engine cannot encode the data or add it to the batch.
     pub fn append(&mut self, region_id: RegionId, entries: &[Entry]) -> Result<()> {
         Ok(self.batch.add_entries::<EntryCodec>(region_id.get(), entries)?)
     }
 
     /// Sets a region's hard state.
+    ///
+    /// # Errors
+    ///
+    /// Fails if raft-engine cannot encode the data or add it to the batch.
     pub fn put_hard_state(&mut self, region_id: RegionId, state: &HardState) -> Result<()> {
         let bytes = state.write_to_bytes().map_err(|e| Error::RaftLog(e.to_string()))?;
         Ok(self.batch.put(region_id.get(), HARD_STATE_KEY.to_vec(), bytes)?)
     }
 
-    /// Cuts a region's log off up to and including `truncated.index`.
+    /// Truncates a region's log up to and including `truncated.index`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if raft-engine cannot encode the data or add it to the batch.
     pub fn truncate(&mut self, region_id: RegionId, truncated: &RaftTruncatedState) -> Result<()> {
         self.put_truncated(region_id, truncated)?;
         self.batch.add_command(region_id.get(), Command::Compact { index: truncated.index + 1 });
         Ok(())
     }
 
-    /// Sets where a new region's log begins.
+    /// Sets the truncated state, which defines where a new region's log begins.
+    ///
+    /// # Errors
+    ///
+    /// Fails if raft-engine cannot encode the data or add it to the batch.
     pub fn put_truncated(&mut self, region_id: RegionId, truncated: &RaftTruncatedState) -> Result<()> {
         Ok(self.batch.put(region_id.get(), TRUNCATED_KEY.to_vec(), truncated.encode_to_vec())?)
     }
 
-    /// Notes that a snapshot is being applied; with the truncated state this is all that a restart needs.
+    /// Records that a snapshot is being applied. Together with the truncated state, this suffices to resume
+    /// after a restart.
+    ///
+    /// # Errors
+    ///
+    /// Fails if raft-engine cannot encode the data or add it to the batch.
     pub fn put_applying(&mut self, region_id: RegionId, snapshot: &RaftSnapshotData) -> Result<()> {
         Ok(self.batch.put(region_id.get(), APPLYING_KEY.to_vec(), snapshot.encode_to_vec())?)
     }
 
-    /// The snapshot is applied and flushed.
+    /// Clears the applying record, once the snapshot is applied and flushed.
     pub fn delete_applying(&mut self, region_id: RegionId) {
         self.batch.delete(region_id.get(), APPLYING_KEY.to_vec());
     }
 
-    /// Removes everything of a region.
+    /// Removes all of a region's entries and state.
     pub fn clean(&mut self, region_id: RegionId) {
         self.batch.add_command(region_id.get(), Command::Clean);
     }

@@ -1,12 +1,15 @@
 //! Verifies raft-engine's files before they are opened.
 //!
-//! raft-engine tolerates a broken tail of its last file by cutting it off, whatever follows. A bit flip in the middle of that file
-//! would silently drop acknowledged entries. So every record is checked here, and a broken one is only accepted when it can be what a
-//! crash leaves of the last, never acknowledged append.
+//! raft-engine truncates its last file at the first broken record, regardless of what follows, so a bit flip
+//! in the middle of that file would silently drop acknowledged entries. This module checks every record and
+//! accepts a broken one only if it could be a torn write of the last, unacknowledged append.
 //!
-//! Shape of a record: `len << 8 | compression` (u64 BE) · offset of the footer (u64 BE) · entries and their crc32 (LE) · footer
-//! and its crc32 (LE) xor the file's number. A file begins with a magic, its version (u64 BE) and, in version 2, 8 more bytes. Source:
-//! raft-engine 0.4, which writes version 2, but version 1 (without the file's number) where it finds a file whose header a crash took.
+//! A record consists of `len << 8 | compression` (u64 BE), the footer offset (u64 BE), the entries with their
+//! CRC32 (LE), and the footer with its CRC32 (LE) XOR the file number. A file starts with a magic string, its
+//! version (u64 BE) and, in version 2, 8 more bytes.
+//!
+//! Source: raft-engine 0.4. It writes version 2, but uses version 1 (without the file number) for a file
+//! whose header was lost in a crash.
 
 use std::fs;
 use std::io::Write;
@@ -18,7 +21,7 @@ const VERSION_SIZE_BYTES: usize = 8;
 const MAGIC: &[u8] = b"RAFT-LOG-FILE-HEADER-9986AB3E47F320B394C8E84916EB0ED5";
 const RECORD_HEADER_SIZE_BYTES: usize = 16;
 const CRC_SIZE_BYTES: usize = 4;
-/// A disk writes a sector whole or not at all.
+/// Disks write a sector atomically.
 const SECTOR_SIZE_BYTES: usize = 512;
 const MARKER_NAME: &str = "CLEAN";
 
@@ -28,7 +31,7 @@ pub(super) struct CleanMarker {
 }
 
 impl CleanMarker {
-    /// The marker of the last shutdown, if it was clean.
+    /// Reads the marker of the last shutdown, or returns `None` if it was not clean.
     pub(super) fn read(dir: &Path) -> Result<Option<Self>> {
         let path = dir.join(MARKER_NAME);
         let text = match fs::read_to_string(&path) {
@@ -59,7 +62,7 @@ impl CleanMarker {
         }
     }
 
-    /// Notes the files as they are now.
+    /// Records the current names and sizes of the log files.
     pub(super) fn write(dir: &Path) -> Result<()> {
         let path = dir.join(MARKER_NAME);
         let mut body = String::new();
@@ -71,7 +74,7 @@ impl CleanMarker {
             body.push_str(&format!("{} {size}", file.name()));
         }
         let text = format!("{body}\n{:08x}\n", crc32fast::hash(body.as_bytes()));
-        // Renamed when it is complete and on disk: there is never half a marker.
+        // Write, sync and rename, so that the marker is never partial.
         let new = dir.join("CLEAN.new");
         let written = fs::File::create(&new).and_then(|mut file| {
             file.write_all(text.as_bytes())?;
@@ -121,7 +124,7 @@ fn log_files(dir: &Path) -> Result<Vec<LogFile>> {
     Ok(files)
 }
 
-/// Checks all files of `dir`; with the marker of a clean shutdown, that they are complete, too.
+/// Verifies all files in `dir`. With a clean-shutdown marker, also verifies that they are complete.
 pub(super) fn verify_dir(dir: &Path, marker: Option<&CleanMarker>) -> Result<()> {
     let files = log_files(dir)?;
     if let Some(marker) = marker {
@@ -165,7 +168,7 @@ fn verify_sizes(dir: &Path, files: &[LogFile], marker: &CleanMarker) -> Result<(
 fn verify_file(file: &LogFile, may_be_torn: bool) -> Result<()> {
     let data = fs::read(&file.path).map_err(|e| Error::io(&file.path, &e))?;
     let Some(Header { mut offset, signature }) = header(&data, file.seq) else {
-        // A file that was being created holds a part of the header and zeros.
+        // A file torn during creation holds only part of the header and zeros.
         let created =
             data.iter().zip(MAGIC).all(|(have, want)| have == want || *have == 0) && all_zero(tail(&data));
         return if may_be_torn && created {
@@ -184,11 +187,11 @@ fn verify_file(file: &LogFile, may_be_torn: bool) -> Result<()> {
     Ok(())
 }
 
-/// What a file's header says.
+/// Information from a file header.
 struct Header {
-    /// Of the first record.
+    /// Offset of the first record.
     offset: usize,
-    /// In the checksums of its records.
+    /// Value that is XORed into the footer checksum of each record.
     signature: u32,
 }
 
@@ -210,7 +213,7 @@ fn all_zero(data: &[u8]) -> bool {
     data.iter().all(|b| *b == 0)
 }
 
-/// Length of the record at `offset` if it is intact.
+/// Returns the length of the record at `offset`, if it is intact.
 fn record_len(data: &[u8], offset: usize, signature: u32) -> Option<usize> {
     let rest = &data[offset..];
     let word = |at: usize| rest.get(at..at + 8)?.try_into().ok().map(u64::from_be_bytes);
@@ -228,15 +231,15 @@ fn crc_ok(block: &[u8], signature: u32) -> bool {
     !content.is_empty() && crc32fast::hash(content) == u32::from_le_bytes(*crc) ^ signature
 }
 
-/// Decides whether what begins at `offset` of the last file can be an append that a crash cut short.
+/// Checks that the broken data at `offset` of the last file can be a torn append.
 fn verify_tail(file: &LogFile, data: &[u8], offset: usize, signature: u32) -> Result<()> {
     let rest = &data[offset..];
     let end = rest.iter().rposition(|b| *b != 0).map_or(0, |last| last + 1);
     if end == 0 {
         return Ok(());
     }
-    // Each append waits for the one before it to be on disk, so nothing can follow a torn one. The rewrite queue is
-    // synced less often: there, a hole of zeros may be followed by records.
+    // Each append waits until the previous one is synced, so no record can follow a torn one. The rewrite
+    // queue is synced less often, so a hole of zeros there may be followed by records.
     let follows = (1..end).any(|skip| {
         rest.len() - skip > RECORD_HEADER_SIZE_BYTES && record_len(rest, skip, signature).is_some()
     });
@@ -251,16 +254,18 @@ fn verify_tail(file: &LogFile, data: &[u8], offset: usize, signature: u32) -> Re
     }
 }
 
-/// Whether the record at the front claims more bytes than there are, zeros at the end not counted.
+/// Returns whether the first record claims more bytes than exist, ignoring trailing zeros.
 fn is_cut(rest: &[u8]) -> bool {
     let end = rest.iter().rposition(|b| *b != 0).map_or(0, |last| last + 1);
     let Some(head) = rest.first_chunk::<8>() else { return true };
     let len = (u64::from_be_bytes(*head) >> 8) as usize;
-    // The last byte of an intact record is zero in one of 256 cases, its last four in none.
+    // The last byte of an intact record is zero in 1 of 256 cases, but its last four bytes practically never
+    // are.
     end < RECORD_HEADER_SIZE_BYTES || len > end + CRC_SIZE_BYTES
 }
 
-/// Whether the last sector of the record at `offset`, of which it may have a few bytes only, is not on the disk.
+/// Returns whether the last sector of the record at `offset` was never written. The record may occupy only a
+/// few bytes of it.
 fn end_is_lost(data: &[u8], offset: usize) -> bool {
     let Some(head) = data[offset..].first_chunk::<8>() else { return false };
     let end = offset.saturating_add((u64::from_be_bytes(*head) >> 8) as usize);
@@ -268,7 +273,7 @@ fn end_is_lost(data: &[u8], offset: usize) -> bool {
     sector > offset && data.get(sector..end).is_some_and(all_zero)
 }
 
-/// Whether one flipped bit of the header explains why the record is broken.
+/// Returns whether a single flipped header bit explains the broken record.
 fn header_flipped(rest: &[u8], signature: u32) -> bool {
     let Some(header) = rest.first_chunk::<RECORD_HEADER_SIZE_BYTES>() else { return false };
     let mut record = rest.to_vec();

@@ -1,7 +1,9 @@
-//! The RocksDB of a store: column families, options, atomic batches without a write-ahead log.
+//! The RocksDB instance of a store: column families, options and atomic write batches without a write-ahead
+//! log.
 //!
-//! Invariant: a batch that changes a region's data also writes its apply state, and memtables of all column families are
-//! flushed together (`atomic_flush`), so that what is on disk is always the effect of a prefix of each region's log.
+//! Invariant: a batch that changes a region's data also writes its apply state, and the memtables of all
+//! column families are flushed together (`atomic_flush`). The data on disk therefore always reflects a prefix
+//! of each region's log.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,20 +20,20 @@ use super::garbage::Garbage;
 use super::{Cf, EngineSnapshot, Error, Result};
 use crate::config::EngineConfig;
 
-/// Length in bytes of the timestamp that ends keys of the write and default families.
+/// Length of the timestamp suffix of keys in the write and default column families.
 pub(super) const TS_SIZE_BYTES: usize = 8;
-/// Bits per key of bloom filters: 1 % false positives.
+/// Bloom filter bits per key, for about 1% false positives.
 const BLOOM_BITS_PER_KEY: f64 = 10.0;
 
 pub(super) struct Inner {
     pub(super) db: DB,
     pub(super) garbage: Garbage,
     dir: PathBuf,
-    /// Flushes begun for [`Engine::flush_shared`], and the turn to do one.
+    /// Number of flushes started by [`Engine::flush_shared`], and the lock that serializes them.
     flushes: (AtomicU64, Mutex<()>),
     failure: Mutex<Option<Error>>,
     on_failure: Mutex<Option<Box<dyn Fn(&Error) + Send>>>,
-    /// Gone once the database is closed: fields are dropped in their order.
+    /// Token that is dropped after the database has closed, because fields drop in declaration order.
     pub(super) open: Arc<()>,
 }
 
@@ -41,12 +43,12 @@ pub struct Engine {
     pub(super) inner: Arc<Inner>,
 }
 
-/// An engine that may have been closed.
+/// A weak handle to an engine, which does not keep it open.
 #[derive(Clone)]
 pub struct WeakEngine(Weak<Inner>);
 
 impl WeakEngine {
-    /// The engine, if it is still open.
+    /// Returns the engine if it is still open.
     #[must_use]
     pub fn upgrade(&self) -> Option<Engine> {
         self.0.upgrade().map(|inner| Engine { inner })
@@ -66,7 +68,7 @@ impl Inner {
             first
         };
         if first {
-            tracing::error!(%error, "the storage engine failed; the store stops");
+            tracing::error!(%error, "the storage engine failed; stopping the store");
             if let Some(hook) = self.on_failure.lock().as_ref() {
                 hook(error);
             }
@@ -76,6 +78,10 @@ impl Inner {
 
 impl Engine {
     /// Opens or creates the engine in `dir`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the directory is locked, corrupt or inaccessible.
     pub fn open(dir: &Path, config: &EngineConfig) -> Result<Self> {
         std::fs::create_dir_all(dir).map_err(|e| Error::io(dir, &e))?;
         let cache = Cache::new_lru_cache(config.block_cache_size.bytes() as usize);
@@ -95,47 +101,55 @@ impl Engine {
         Ok(Self { inner: Arc::new(inner) })
     }
 
-    /// Does not keep the files open.
+    /// Returns a weak handle that does not keep the files open.
     #[must_use]
     pub fn downgrade(&self) -> WeakEngine {
         WeakEngine(Arc::downgrade(&self.inner))
     }
 
-    /// Called once, with the first failure (corruption or I/O).
+    /// Registers a hook that is called once, on the first failure (corruption or I/O error).
     pub fn on_failure(&self, hook: impl Fn(&Error) + Send + 'static) {
         *self.inner.on_failure.lock() = Some(Box::new(hook));
     }
 
-    /// The first failure met, if any.
+    /// Returns the first failure, if any.
     #[must_use]
     pub fn failure(&self) -> Option<Error> {
         self.inner.failure.lock().clone()
     }
 
-    /// Declares the store broken; the node stops.
+    /// Marks the engine as failed, which stops the store.
     pub fn fail(&self, error: Error) {
         self.inner.poison(&error);
     }
 
-    /// The directory.
+    /// Returns the data directory.
     #[must_use]
     pub fn dir(&self) -> &Path {
         &self.inner.dir
     }
 
-    /// A consistent view of all column families.
+    /// Returns a consistent snapshot of all column families.
     #[must_use]
     pub fn snapshot(&self) -> EngineSnapshot {
         EngineSnapshot::new(self)
     }
 
-    /// The newest value of a key.
+    /// Returns the latest value of a key.
+    ///
+    /// # Errors
+    ///
+    /// Fails on corruption or an I/O error, which also marks the engine as failed.
     pub fn get(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>> {
         let value = self.inner.db.get_cf(self.inner.handle(cf), key);
         value.map(|v| v.map(Bytes::from)).map_err(|e| self.inner.read_failed(e))
     }
 
-    /// The value of a key as it would be after a crash now.
+    /// Returns the persisted value of a key, as it would be after a crash at this moment.
+    ///
+    /// # Errors
+    ///
+    /// Fails on corruption or an I/O error, which also marks the engine as failed.
     pub fn get_flushed(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>> {
         let mut read = ReadOptions::default();
         read.set_read_tier(ReadTier::Persisted);
@@ -143,20 +157,28 @@ impl Engine {
         value.map(|v| v.map(Bytes::from)).map_err(|e| self.inner.read_failed(e))
     }
 
-    /// An empty batch for this engine.
+    /// Creates an empty write batch.
     #[must_use]
     pub fn batch(&self) -> WriteBatch {
         WriteBatch { inner: Arc::clone(&self.inner), batch: rocksdb::WriteBatch::default() }
     }
 
-    /// Makes a batch visible, all of it at once.
+    /// Applies a batch atomically.
+    ///
+    /// # Errors
+    ///
+    /// Fails if RocksDB cannot write, which also marks the engine as failed.
     pub fn write(&self, batch: WriteBatch) -> Result<()> {
         let mut options = WriteOptions::default();
         options.disable_wal(true);
         self.inner.db.write_opt(batch.batch, &options).map_err(|e| self.inner.read_failed(e))
     }
 
-    /// Writes all memtables to disk and waits for it.
+    /// Flushes all memtables and waits for completion.
+    ///
+    /// # Errors
+    ///
+    /// Fails if RocksDB cannot write, which also marks the engine as failed.
     pub fn flush(&self) -> Result<()> {
         let handles = Cf::ALL.map(|cf| self.inner.handle(cf));
         let mut options = FlushOptions::default();
@@ -164,20 +186,28 @@ impl Engine {
         self.inner.db.flush_cfs_opt(&handles, &options).map_err(|e| self.inner.read_failed(e))
     }
 
-    /// As [`Engine::flush`]; all who come while one flush runs are content with the next.
+    /// Like [`Engine::flush`], but all callers that arrive during one flush share the next one.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the flush fails or the engine has already failed.
     pub fn flush_shared(&self) -> Result<()> {
         let (begun, turn) = &self.inner.flushes;
         let known = begun.load(Ordering::SeqCst);
         let _turn = turn.lock();
         if begun.load(Ordering::SeqCst) > known {
-            // It has begun after what was written before this call, and ended.
+            // Another flush started after this call began and has finished, so it covers all earlier writes.
             return self.failure().map_or(Ok(()), Err);
         }
         begun.fetch_add(1, Ordering::SeqCst);
         self.flush()
     }
 
-    /// Physically removes a range of data keys from all data families, without raft, durably.
+    /// Durably removes a range of data keys from all data column families, bypassing Raft.
+    ///
+    /// # Errors
+    ///
+    /// Fails if RocksDB cannot write, which also marks the engine as failed.
     pub fn destroy_range(&self, start: &[u8], end: &[u8]) -> Result<()> {
         let mut batch = self.batch();
         for cf in Cf::DATA {
@@ -189,11 +219,11 @@ impl Engine {
             batch.delete_range(cf, start, end);
         }
         self.write(batch)?;
-        // Without this, a crash would bring back what the log below the applied index put there.
+        // Without a flush, a crash could restore data that the log wrote below the applied index.
         self.flush_shared()
     }
 
-    /// Bytes in table files of a range of data keys, roughly.
+    /// Returns the approximate size of a range of data keys in SST files.
     #[must_use]
     pub fn approximate_size_bytes(&self, start: &[u8], end: &[u8]) -> u64 {
         let range = [Range::new(start, end)];
@@ -201,7 +231,7 @@ impl Engine {
         Cf::DATA.into_iter().map(size).sum()
     }
 
-    /// Bytes of all live files.
+    /// Returns the total size of the SST files.
     #[must_use]
     pub fn used_size_bytes(&self) -> u64 {
         let size = |cf| {
@@ -211,7 +241,7 @@ impl Engine {
         Cf::ALL.into_iter().map(size).sum()
     }
 
-    /// Bytes held by memtables, block cache and table readers.
+    /// Returns the memory used by memtables, the block cache and table readers.
     #[must_use]
     pub fn memory_bytes(&self) -> u64 {
         let property = |cf, name| {
@@ -225,8 +255,12 @@ impl Engine {
             + property(Cf::Default, rocksdb::properties::BLOCK_CACHE_USAGE)
     }
 
-    /// Reads every block of every file, so that their checksums are verified.
-    /// Stops early (with `false`) once `bytes_max` bytes of files were too many to read.
+    /// Reads every block of every file to verify its checksum. Returns `false` without reading if the files
+    /// exceed `bytes_max` in total.
+    ///
+    /// # Errors
+    ///
+    /// Fails on corruption or an I/O error.
     pub fn verify(&self, bytes_max: u64) -> Result<bool> {
         if self.used_size_bytes() > bytes_max {
             return Ok(false);
@@ -246,7 +280,7 @@ impl Engine {
     }
 }
 
-/// Changes that become visible together. Keys are data keys (CF raft: local keys).
+/// A set of changes applied atomically. Keys are data keys, or local keys in the raft column family.
 pub struct WriteBatch {
     inner: Arc<Inner>,
     batch: rocksdb::WriteBatch,
@@ -268,13 +302,13 @@ impl WriteBatch {
         self.batch.delete_range_cf(self.inner.handle(cf), start, end);
     }
 
-    /// Whether nothing is in it.
+    /// Returns whether the batch is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.batch.is_empty()
     }
 
-    /// Bytes of the encoded batch.
+    /// Returns the encoded size of the batch.
     #[must_use]
     pub fn size_bytes(&self) -> usize {
         self.batch.size_in_bytes()
@@ -311,14 +345,15 @@ fn db_options(config: &EngineConfig) -> Options {
     options
 }
 
-/// Of files that are written outside the engine.
+/// Returns the options for SST files written outside the engine.
 pub(super) fn sst_options(cf: Cf) -> Options {
     let mut options = table_options(cf, None);
     options.set_compression_type(DBCompressionType::Lz4);
     options
 }
 
-/// Neighbouring entries of which half must be deletions for a file to be compacted.
+/// Window size, in entries, of the compaction trigger: a file is compacted if half of any window consists of
+/// tombstones.
 const DELETION_WINDOW: usize = 256;
 
 fn cf_options(cf: Cf, config: &EngineConfig, cache: &Cache, garbage: &Garbage) -> Options {
@@ -338,12 +373,12 @@ fn cf_options(cf: Cf, config: &EngineConfig, cache: &Cache, garbage: &Garbage) -
     options.set_level_zero_stop_writes_trigger(36);
     options.set_paranoid_checks(true);
     options.set_compression_per_level(&compression(cf));
-    // What was deleted must not be stepped over by every scan until enough else is written.
+    // Compact tombstones early, so that scans do not have to skip them until enough other data is written.
     options.add_compact_on_deletion_collector_factory(DELETION_WINDOW, DELETION_WINDOW / 2, 0.5);
     options
 }
 
-/// The form of table files.
+/// Returns the SST format options.
 fn table_options(cf: Cf, cache: Option<&Cache>) -> Options {
     let mut table = BlockBasedOptions::default();
     if let Some(cache) = cache {
@@ -369,7 +404,7 @@ fn table_options(cf: Cf, cache: Option<&Cache>) -> Options {
     options
 }
 
-/// The newest levels uncompressed for speed, the large ones small.
+/// Returns the compression per level: none in the top levels for speed, and stronger in the large ones.
 fn compression(cf: Cf) -> Vec<DBCompressionType> {
     use DBCompressionType::{Lz4, None, Zstd};
     if matches!(cf, Cf::Lock | Cf::Raft) {

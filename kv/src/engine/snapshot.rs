@@ -1,4 +1,5 @@
-//! Consistent views of RocksDB that own what they look at, so that they can travel between threads and tasks.
+//! RocksDB snapshots and iterators that own their database handle, so that they can move between threads and
+//! tasks.
 #![allow(unsafe_code)]
 
 use std::sync::Arc;
@@ -9,23 +10,24 @@ use rocksdb::{DB, DBRawIteratorWithThreadMode, ReadOptions, SnapshotWithThreadMo
 use super::rocks::Inner;
 use super::{Cf, Engine, Error, Result};
 
-/// How an iterator looks at a range.
+/// Options of an iterator.
 #[derive(Clone, Debug, Default)]
 pub struct IterOptions {
-    /// First key it can reach; empty for no bound.
+    /// Inclusive lower bound, or empty if unbounded.
     pub lower: Vec<u8>,
-    /// First key after those it can reach; empty for no bound.
+    /// Exclusive upper bound, or empty if unbounded.
     pub upper: Vec<u8>,
-    /// Only keys that share the sought key's prefix (the key without its last 8 bytes, in CF write) are wanted, so that
-    /// bloom filters may skip files. Keys with another prefix may or may not be seen.
+    /// Whether only keys with the seek key's prefix are needed, so that bloom filters can skip files. In the
+    /// write column family, the prefix is the key without its last 8 bytes. Other keys may or may not be
+    /// returned.
     pub prefix_seek: bool,
-    /// Do not keep the blocks read in the cache (long scans).
+    /// Whether to avoid filling the block cache, for long scans.
     pub skip_cache: bool,
 }
 
 /// A consistent view of all column families. Keys are data keys.
 pub struct EngineSnapshot {
-    // Fields drop in order: the snapshot goes before the database it borrows from.
+    // Fields drop in order, so the snapshot is dropped before the database it borrows from.
     snapshot: SnapshotWithThreadMode<'static, DB>,
     inner: Arc<Inner>,
 }
@@ -39,7 +41,11 @@ impl EngineSnapshot {
         Self { snapshot: db.snapshot(), inner }
     }
 
-    /// The value of a key.
+    /// Returns the value of a key.
+    ///
+    /// # Errors
+    ///
+    /// Fails on corruption or an I/O error, which also marks the engine as failed.
     pub fn get(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>> {
         let handle = self.inner.handle(cf);
         match self.snapshot.get_pinned_cf(handle, key) {
@@ -48,7 +54,7 @@ impl EngineSnapshot {
         }
     }
 
-    /// An iterator; it keeps this view alive.
+    /// Creates an iterator, which keeps this snapshot alive.
     pub fn iter(self: &Arc<Self>, cf: Cf, options: IterOptions) -> EngineIterator {
         let mut read = ReadOptions::default();
         if !options.lower.is_empty() {
@@ -72,73 +78,99 @@ impl EngineSnapshot {
     }
 }
 
-/// A cursor over one column family of an [`EngineSnapshot`]; starts nowhere: seek first.
+/// A cursor over one column family of an [`EngineSnapshot`]. It is invalid until the first seek.
 pub struct EngineIterator {
-    /// What `raw` is on, until it moves: each question to it is several calls into RocksDB.
+    /// The current key and value, cached until `raw` moves because each access takes several calls into
+    /// RocksDB.
     pair: Option<(&'static [u8], &'static [u8])>,
-    // Fields drop in order: the iterator goes before the snapshot it reads.
+    // Fields drop in order, so the iterator is dropped before the snapshot it reads.
     raw: DBRawIteratorWithThreadMode<'static, DB>,
     snapshot: Arc<EngineSnapshot>,
 }
 
 impl EngineIterator {
-    /// To the first key at or after `key`. Says whether there is one.
+    /// Seeks to the first key at or after `key`. Returns whether there is one.
+    ///
+    /// # Errors
+    ///
+    /// Fails on corruption or an I/O error, which also marks the engine as failed.
     pub fn seek(&mut self, key: &[u8]) -> Result<bool> {
         self.raw.seek(key);
         self.settle()
     }
 
-    /// To the last key at or before `key`.
+    /// Seeks to the last key at or before `key`. Returns whether there is one.
+    ///
+    /// # Errors
+    ///
+    /// Fails on corruption or an I/O error, which also marks the engine as failed.
     pub fn seek_for_prev(&mut self, key: &[u8]) -> Result<bool> {
         self.raw.seek_for_prev(key);
         self.settle()
     }
 
-    /// To the first key within the bounds.
+    /// Seeks to the first key within the bounds. Returns whether there is one.
+    ///
+    /// # Errors
+    ///
+    /// Fails on corruption or an I/O error, which also marks the engine as failed.
     pub fn seek_to_first(&mut self) -> Result<bool> {
         self.raw.seek_to_first();
         self.settle()
     }
 
-    /// To the last key within the bounds.
+    /// Seeks to the last key within the bounds. Returns whether there is one.
+    ///
+    /// # Errors
+    ///
+    /// Fails on corruption or an I/O error, which also marks the engine as failed.
     pub fn seek_to_last(&mut self) -> Result<bool> {
         self.raw.seek_to_last();
         self.settle()
     }
 
-    /// One key forward; only when valid.
+    /// Moves to the next key and returns whether there is one. The cursor must be valid.
+    ///
+    /// # Errors
+    ///
+    /// Fails on corruption or an I/O error, which also marks the engine as failed.
     pub fn next(&mut self) -> Result<bool> {
         self.raw.next();
         self.settle()
     }
 
-    /// One key backward; only when valid.
+    /// Moves to the previous key and returns whether there is one. The cursor must be valid.
+    ///
+    /// # Errors
+    ///
+    /// Fails on corruption or an I/O error, which also marks the engine as failed.
     pub fn prev(&mut self) -> Result<bool> {
         self.raw.prev();
         self.settle()
     }
 
-    /// Whether the cursor is on a key.
+    /// Returns whether the cursor is on a key.
     #[must_use]
     pub fn valid(&self) -> bool {
         self.pair.is_some()
     }
 
-    /// The key; empty when not valid.
+    /// Returns the current key, or an empty slice if the cursor is invalid.
     #[must_use]
     pub fn key(&self) -> &[u8] {
         self.pair.unwrap_or_default().0
     }
 
-    /// The value; empty when not valid.
+    /// Returns the current value, or an empty slice if the cursor is invalid.
     #[must_use]
     pub fn value(&self) -> &[u8] {
         self.pair.unwrap_or_default().1
     }
 
     fn settle(&mut self) -> Result<bool> {
-        // SAFETY: the slices are RocksDB's and hold until `raw` moves. Whatever moves it borrows `self` mutably and comes here before
-        // they are looked at again; they are lent for no longer than `self` is.
+        // SAFETY: the slices belong to RocksDB and stay valid until `raw` moves. Every method that moves it
+        // borrows `self` mutably and calls this function before the slices are read again, and they are only
+        // lent out for the lifetime of a borrow of `self`.
         let lasting = |bytes: &[u8]| unsafe { &*std::ptr::from_ref(bytes) };
         self.pair = self.raw.item().map(|(key, value)| (lasting(key), lasting(value)));
         if self.pair.is_some() {
@@ -157,7 +189,7 @@ impl std::fmt::Debug for EngineSnapshot {
     }
 }
 
-// A poisoned engine refuses all further reads with the first corruption it met.
+// A RocksDB error poisons the engine, which records its first failure and stops the store.
 impl Inner {
     pub(super) fn read_failed(&self, e: rocksdb::Error) -> Error {
         let error = Error::from(e);

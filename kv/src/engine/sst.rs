@@ -1,4 +1,4 @@
-//! Table files made outside the engine and taken in as a whole: how a region's snapshot arrives.
+//! Writing external SST files and ingesting them, as used for region snapshots and bulk loads.
 
 use std::path::{Path, PathBuf};
 
@@ -7,18 +7,22 @@ use rocksdb::{IngestExternalFileOptions, Options, SstFileWriter};
 use super::rocks::{self, Inner};
 use super::{Cf, Engine, Error, Result};
 
-/// What a table file of one column family is written with.
+/// Options for writing an SST file of one column family.
 pub struct SstOptions(Options);
 
 impl Engine {
-    /// For files that this engine will take in.
+    /// Returns the options for SST files that this engine will ingest.
     #[must_use]
     pub fn sst_options(&self, cf: Cf) -> SstOptions {
         SstOptions(rocks::sst_options(cf))
     }
 
-    /// Takes table files in, each into its column family. Their keys must not be there already (or be covered by a
-    /// [`Engine::clear_range`]). The files stay where they are, so that an interrupted call can be repeated.
+    /// Ingests SST files, each into its column family. Their keys must not exist yet, or must be covered by
+    /// an [`Engine::clear_range`]. The source files are preserved, so an interrupted call can be repeated.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a file cannot be hard-linked or RocksDB rejects it.
     pub fn ingest(&self, files: &[(Cf, PathBuf)]) -> Result<()> {
         for (cf, path) in files {
             let link = path.with_extension("ingest");
@@ -36,7 +40,12 @@ impl Engine {
         Ok(())
     }
 
-    /// Removes a range of data keys from all data families. Not durable before the next [`Engine::flush`].
+    /// Removes a range of data keys from all data column families. It is not durable until the next
+    /// [`Engine::flush`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if RocksDB cannot write, which also marks the engine as failed.
     pub fn clear_range(&self, start: &[u8], end: &[u8]) -> Result<()> {
         let mut batch = self.batch();
         for cf in Cf::DATA {
@@ -46,7 +55,7 @@ impl Engine {
     }
 }
 
-/// Writes one table file; keys must ascend.
+/// Writes one SST file. Keys must be added in ascending order.
 pub struct SstWriter<'a> {
     writer: SstFileWriter<'a>,
     path: PathBuf,
@@ -54,18 +63,30 @@ pub struct SstWriter<'a> {
 
 impl<'a> SstWriter<'a> {
     /// Creates the file.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file cannot be created.
     pub fn create(options: &'a SstOptions, path: &Path) -> Result<Self> {
         let writer = SstFileWriter::create(&options.0);
         writer.open(path).map_err(Error::from)?;
         Ok(Self { writer, path: path.to_owned() })
     }
 
-    /// Adds a key, which must be larger than the one before.
+    /// Adds a key, which must be larger than the previous one.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the key is out of order or the write fails.
     pub fn put(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
         Ok(self.writer.put(key, value)?)
     }
 
-    /// Ends the file; it is on disk when this returns.
+    /// Finishes and syncs the file.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file is empty or cannot be written or synced.
     pub fn finish(mut self) -> Result<()> {
         self.writer.finish()?;
         let file = std::fs::File::open(&self.path).map_err(|e| Error::io(&self.path, &e))?;

@@ -1,7 +1,8 @@
-//! Log files with zeros written ahead of their end.
+//! A file system wrapper that zero-fills log files ahead of the write position.
 //!
-//! The first write to a block changes the file's metadata, even where the block was set aside, and a sync has to write that as well. Over
-//! zeros that are on disk it writes the data alone, in little more than half the time.
+//! The first write to a block changes the file's metadata, even if the block was preallocated, and a sync
+//! must then write that too. Overwriting zeros that are already on disk syncs only the data, in little more
+//! than half the time.
 
 use std::io::{Result, Seek, SeekFrom, Write};
 use std::path::Path;
@@ -9,22 +10,23 @@ use std::sync::Arc;
 
 use raft_engine::env::{FileSystem, Permission, WriteExt};
 
-/// Zeros are written page by page, so that a sync does not have to look at more than a page.
+/// Zeros are written one page at a time, so that a later sync handles no more than a page.
 const PAGE_BYTES: u64 = 4096;
-/// So many at a time.
+/// Number of bytes zero-filled at a time.
 const AHEAD_BYTES: u64 = 256 << 10;
-/// Beside larger appends the metadata does not count, and to write all twice would.
+/// Largest append that triggers zero-filling. For larger ones, writing everything twice costs more than the
+/// metadata.
 const APPEND_BYTES_MAX: usize = 32 << 10;
 
-/// Another file system with such files.
+/// Wraps another file system to zero-fill its files.
 pub(super) struct ZeroedFs<F>(pub F);
 
 pub(super) struct ZeroingWriter<W> {
     inner: W,
     offset: u64,
-    /// Up to where the file has been written.
+    /// End of the zero-filled part of the file.
     zeroed: u64,
-    /// Up to where the log has set room aside, which it gives back when it closes the file.
+    /// End of the preallocated space, which the log releases when it closes the file.
     allocated: u64,
 }
 
@@ -44,7 +46,7 @@ impl<W: Write + Seek> ZeroingWriter<W> {
 impl<W: Write + Seek> Write for ZeroingWriter<W> {
     fn write(&mut self, bytes: &[u8]) -> Result<usize> {
         if bytes.len() <= APPEND_BYTES_MAX && self.offset + bytes.len() as u64 > self.zeroed {
-            // A disk without room for them may have some for the append.
+            // Ignore errors, because a disk without space for the zeros may still have space for the append.
             let _ = self.zero_ahead();
             self.inner.seek(SeekFrom::Start(self.offset))?;
         }

@@ -1,4 +1,4 @@
-//! Which keys of a range have changed since a timestamp.
+//! Finds the keys of a range that have changed since a timestamp.
 
 use bytes::Bytes;
 use rutile_proto::codec;
@@ -12,8 +12,13 @@ use crate::engine::{Cf, IterOptions};
 use crate::raftstore::Journal;
 use crate::raftstore::{RegionIterator, RegionSnapshot};
 
-/// The first `limit` keys (request form) of `[lower, upper)` (PD form) with a value or a removal committed after `since` and not after
-/// the options' timestamp. A lock that a read at that timestamp must not pass is an error. As far as the journal knows, no other keys are looked at.
+/// Returns the first `limit` keys (in request form) of `[lower, upper)` (in PD form) with a put or delete
+/// committed after `since` and at or before `options.ts`. Where the change journal covers the range, only its
+/// keys are examined.
+///
+/// # Errors
+///
+/// Fails if a lock in the range blocks a read at `options.ts`, a record is malformed or the engine fails.
 pub fn changed_since(
     snapshot: &RegionSnapshot,
     journal: Option<&Journal>,
@@ -63,7 +68,7 @@ pub fn changed_since(
     Ok(changed)
 }
 
-/// A lock that a read must not pass is an error.
+/// Fails if any lock within `bounds` blocks the read.
 pub(super) fn check_locks(
     snapshot: &RegionSnapshot,
     bounds: IterOptions,
@@ -87,7 +92,8 @@ pub(super) fn on_key(writes: &RegionIterator, encoded: &[u8]) -> bool {
     writes.valid() && split_ts(writes.key()).is_ok_and(|(key, _)| key == encoded)
 }
 
-/// The cursor is on the newest version of the key, or on the newest up to `until`.
+/// Returns whether the key has a put or delete in `(since, until]`. The cursor must be on its newest version,
+/// or on the newest up to `until`.
 fn is_changed(
     writes: &mut RegionIterator,
     encoded: &[u8],

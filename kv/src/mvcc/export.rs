@@ -1,4 +1,4 @@
-//! Versions of a range as a sorted file, for backups.
+//! Exports the MVCC versions of a range as a sorted backup file.
 
 use rutile_expr::background;
 use rutile_proto::codec;
@@ -14,20 +14,26 @@ use crate::engine::{Cf, IterOptions};
 use crate::raftstore::{RegionIterator, RegionSnapshot};
 
 const READ_BYTES_MAX: u64 = 32 << 20;
-/// Some milliseconds of work.
+/// Number of keys between yields of a low-priority export, which is a few milliseconds of work.
 const KEYS_BETWEEN_RESTS: u64 = 8192;
 
 struct Export<'a> {
     request: &'a ExportRequest,
     writes: RegionIterator,
     values: RegionIterator,
-    /// The key at hand, in request form.
+    /// The current key, in request form.
     key: Vec<u8>,
     file: Writer,
     answer: ExportResponse,
 }
 
-/// Answers a request for `[lower, upper)` (PD form, within the region). `changed`: no other keys need be looked at.
+/// Exports `[lower, upper)`, which is in PD form and within the region. If `changed` is given, only those
+/// keys are examined.
+///
+/// # Errors
+///
+/// Fails if a lock in the range blocks the read, a record is malformed or its value is missing, or the engine
+/// fails.
 pub fn export(
     snapshot: &RegionSnapshot,
     (lower, upper): (&[u8], &[u8]),
@@ -79,7 +85,7 @@ pub fn export(
 }
 
 impl Export<'_> {
-    /// The cursor is on the newest version of the key.
+    /// Exports one key. The cursor must be on its newest version.
     fn add(&mut self, encoded: &[u8]) -> Result<()> {
         let (request, content) = (self.request, self.request.content());
         self.key.clear();
@@ -128,7 +134,7 @@ fn value_of<'a>(
         return Ok(write.short_value);
     }
     let key = append_ts(encoded, write.start_ts);
-    // Mostly it is the next one.
+    // The value is usually the next one, so try that before seeking.
     let is_found =
         values.valid() && values.next()? && values.key() == key || values.seek(&key)? && values.key() == key;
     if is_found { Ok(Some(values.value())) } else { Err(Error::ValueMissing { start_ts: write.start_ts }) }

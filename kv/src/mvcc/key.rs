@@ -1,10 +1,10 @@
-//! A transactional key in its two forms, and keys that carry a timestamp.
+//! Transactional keys in raw and encoded form, and timestamp-suffixed keys.
 
 use bytes::Bytes;
 use rutile_proto::codec::{self, CodecError};
 use rutile_proto::ids::Timestamp;
 
-/// Bytes a timestamp adds to a key.
+/// Length of a key's timestamp suffix.
 pub const TS_LEN: usize = 8;
 
 /// A key as the client sends it together with its memcomparable encoding.
@@ -15,7 +15,7 @@ pub struct Key {
 }
 
 impl Key {
-    /// From request form.
+    /// Creates a key from its request form.
     #[must_use]
     pub fn from_raw(raw: &Bytes) -> Self {
         let mut encoded = Vec::with_capacity(codec::encoded_bytes_len(raw.len()) + TS_LEN);
@@ -23,32 +23,36 @@ impl Key {
         Key { encoded, raw: raw.clone() }
     }
 
-    /// From PD form.
+    /// Creates a key from its PD (memcomparable) form.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `encoded` is not a valid memcomparable encoding.
     pub fn from_encoded(encoded: &[u8]) -> Result<Self, CodecError> {
         let raw = Bytes::from(codec::decode_bytes_exact(encoded)?);
         Ok(Key { encoded: encoded.to_vec(), raw })
     }
 
-    /// Request form.
+    /// Returns the key in request form.
     #[must_use]
     pub fn raw(&self) -> &Bytes {
         &self.raw
     }
 
-    /// PD form: the key in CF `lock`.
+    /// Returns the key in PD form, as used in the `lock` column family.
     #[must_use]
     pub fn encoded(&self) -> &[u8] {
         &self.encoded
     }
 
-    /// PD form with a timestamp: the key in CF `write` and CF `default`.
+    /// Returns the PD form with a timestamp suffix, as used in the `write` and `default` column families.
     #[must_use]
     pub fn at(&self, ts: Timestamp) -> Vec<u8> {
         append_ts(&self.encoded, ts)
     }
 }
 
-/// Appends `ts` so that newer versions come first.
+/// Appends `ts` so that newer versions sort first.
 #[must_use]
 pub fn append_ts(encoded: &[u8], ts: Timestamp) -> Vec<u8> {
     let mut out = Vec::with_capacity(encoded.len() + TS_LEN);
@@ -57,7 +61,11 @@ pub fn append_ts(encoded: &[u8], ts: Timestamp) -> Vec<u8> {
     out
 }
 
-/// Splits what [`append_ts`] made.
+/// Splits a key built by [`append_ts`] into the encoded key and the timestamp.
+///
+/// # Errors
+///
+/// Returns `CodecError::UnexpectedEof` if the key is shorter than a timestamp.
 #[inline]
 pub fn split_ts(key: &[u8]) -> Result<(&[u8], Timestamp), CodecError> {
     let at = key.len().checked_sub(TS_LEN).ok_or(CodecError::UnexpectedEof)?;

@@ -1,10 +1,11 @@
-//! Lock records (CF `lock`, key `mce(key)`).
+//! Lock records, stored in the `lock` column family at `mce(key)`.
 //!
-//! Layout: type byte | primary (compact bytes) | start_ts (var u64) | ttl in ms (var u64) | tagged fields.
-//! A tagged field is one tag byte and its content; absent fields have their default. Source: TiKV's lock format.
+//! Layout: `type byte | primary (compact bytes) | start_ts (var u64) | TTL in ms (var u64) | tagged fields`.
+//! A tagged field is a tag byte followed by its content, and absent fields take their default. Source: TiKV's
+//! lock format.
 //!
-//! A key may have the shared locks of several transactions instead: `H` | each of them in this layout, as compact bytes. They
-//! block no read.
+//! A key may instead hold the shared locks of several transactions: `H`, followed by each lock in the same
+//! layout as compact bytes. Shared locks never block reads.
 
 use bytes::Bytes;
 use rutile_proto::codec::{self, CodecError};
@@ -22,22 +23,22 @@ const TAG_MIN_COMMIT_TS: u8 = b'c';
 const TAG_ASYNC_COMMIT: u8 = b'a';
 const TAG_ROLLBACK_TS: u8 = b'r';
 const TAG_LOCKED_WITH_CONFLICT: u8 = b'F';
-/// Where a lock has its type: the shared locks of a key follow.
+/// Type byte that introduces a list of shared locks.
 const SHARED: u8 = b'H';
 
-/// The locks of one key: one that excludes all others, or shared ones of different transactions.
+/// The locks on one key: a single exclusive lock, or shared locks of different transactions.
 pub type KeyLocks = SmallVec<[Lock; 1]>;
 
-/// What a lock will become.
+/// The kind of write that a lock becomes when it is committed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LockType {
-    /// A new value.
+    /// Writes a new value.
     Put,
-    /// A removal.
+    /// Deletes the key.
     Delete,
-    /// Nothing: the key is only protected.
+    /// Writes nothing; the key is only locked.
     Lock,
-    /// A pessimistic lock: no prewrite yet.
+    /// A pessimistic lock that has not been prewritten yet.
     Pessimistic,
 }
 
@@ -61,7 +62,7 @@ impl LockType {
         }
     }
 
-    /// The wire form.
+    /// Converts the type to its protobuf form.
     #[must_use]
     pub fn to_op(self) -> Op {
         match self {
@@ -77,32 +78,32 @@ impl LockType {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Lock {
     pub lock_type: LockType,
-    /// Primary key of the transaction, request form.
+    /// Primary key of the transaction, in request form.
     pub primary: Bytes,
     pub start_ts: Timestamp,
-    /// Lifetime in ms, counted from the physical part of `start_ts`.
+    /// TTL in milliseconds, measured from the physical part of `start_ts`.
     pub ttl: u64,
     /// The value, when it is at most [`super::SHORT_VALUE_LEN_MAX`] bytes.
     pub short_value: Option<Bytes>,
     /// Zero for optimistic transactions.
     pub for_update_ts: Timestamp,
-    /// Keys of the transaction in this region.
+    /// Number of the transaction's keys in this region.
     pub txn_size: u64,
-    /// No commit below this timestamp.
+    /// Lower bound on the commit timestamp.
     pub min_commit_ts: Timestamp,
     pub use_async_commit: bool,
-    /// All other keys of an async-commit transaction (request form); on the primary lock only.
+    /// The secondary keys of an async-commit transaction, in request form. Set only on the primary lock.
     pub secondaries: Vec<Bytes>,
     /// Start timestamps of other transactions rolled back on this key while it was locked.
     pub rollback_ts: Vec<Timestamp>,
-    /// A pessimistic lock taken although a newer version existed.
+    /// Whether this pessimistic lock was acquired although a newer version existed.
     pub locked_with_conflict: bool,
-    /// Other transactions may have shared locks on the key as well. Only locks that change nothing are shared.
+    /// Whether the lock is shared with other transactions. Only locks that write nothing can be shared.
     pub shared: bool,
 }
 
 impl Lock {
-    /// A lock with no optional field set.
+    /// Creates a lock with no optional fields set.
     #[must_use]
     pub fn new(lock_type: LockType, primary: Bytes, start_ts: Timestamp, ttl: u64) -> Self {
         Lock {
@@ -122,19 +123,19 @@ impl Lock {
         }
     }
 
-    /// Whether this is a pessimistic lock that was not prewritten yet.
+    /// Returns whether this is a pessimistic lock that has not been prewritten yet.
     #[must_use]
     pub fn is_pessimistic(&self) -> bool {
         self.lock_type == LockType::Pessimistic
     }
 
-    /// Whether the lock's lifetime is over at `current_ts`; `Timestamp::MAX` expires everything.
+    /// Returns whether the lock's TTL has expired at `current_ts`. `Timestamp::MAX` expires every lock.
     #[must_use]
     pub fn is_expired(&self, current_ts: Timestamp) -> bool {
         self.start_ts.physical_ms().saturating_add(self.ttl) < current_ts.physical_ms()
     }
 
-    /// The stored form of a lock that is alone on its key; see [`locks_to_bytes`] for shared ones.
+    /// Encodes an exclusive lock. See [`locks_to_bytes`] for shared locks.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         let value_len = self.short_value.as_ref().map_or(0, |v| v.len() + 2);
@@ -178,12 +179,20 @@ impl Lock {
         out
     }
 
-    /// The lock among stored ones that can block a read: shared ones never do.
+    /// Parses the stored lock if it is exclusive. Returns `None` for shared locks, which never block reads.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the record is malformed.
     pub fn parse_exclusive(stored: &[u8]) -> Result<Option<Self>, CodecError> {
         if stored.first() == Some(&SHARED) { Ok(None) } else { Lock::parse(stored).map(Some) }
     }
 
-    /// Reads the form of [`Lock::to_bytes`].
+    /// Parses the format written by [`Lock::to_bytes`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if the record is truncated or has an unknown type or tag.
     pub fn parse(mut input: &[u8]) -> Result<Self, CodecError> {
         let input = &mut input;
         let lock_type = LockType::from_byte(decode_u8(input)?).ok_or(CodecError::InvalidPadding)?;
@@ -212,14 +221,14 @@ impl Lock {
                     }
                 }
                 TAG_LOCKED_WITH_CONFLICT => lock.locked_with_conflict = true,
-                // A field of a newer version of the format: what follows cannot be skipped safely.
+                // An unknown field from a newer format cannot be skipped safely.
                 _ => return Err(CodecError::InvalidPadding),
             }
         }
         Ok(lock)
     }
 
-    /// What a client learns about this lock; `key` is in request form.
+    /// Builds the `LockInfo` reported to clients. `key` is in request form.
     #[must_use]
     pub fn to_info(&self, key: Bytes) -> LockInfo {
         LockInfo {
@@ -237,9 +246,9 @@ impl Lock {
         }
     }
 
-    /// Whether this lock blocks a snapshot read of `key` (request form) at `read_ts`.
+    /// Returns whether this lock blocks a snapshot read of `key` (in request form) at `read_ts`.
     ///
-    /// `bypass` holds the start timestamps of locks the reader knows to be irrelevant.
+    /// `bypass` holds the start timestamps of locks that the reader can ignore.
     #[must_use]
     pub fn blocks_read(&self, key: &[u8], read_ts: Timestamp, bypass: &[u64]) -> bool {
         if matches!(self.lock_type, LockType::Lock | LockType::Pessimistic)
@@ -248,7 +257,7 @@ impl Lock {
         {
             return false;
         }
-        // A read of the newest version orders itself before a commit that was not decided yet.
+        // A read at `Timestamp::MAX` can be ordered before a commit that is still undecided.
         if read_ts == Timestamp::MAX && !self.use_async_commit && self.primary == key {
             return false;
         }
@@ -256,7 +265,7 @@ impl Lock {
     }
 }
 
-/// The stored form of all locks of a key.
+/// Encodes all locks on a key.
 #[must_use]
 pub fn locks_to_bytes(locks: &[Lock]) -> Vec<u8> {
     if let [lock] = locks
@@ -266,13 +275,17 @@ pub fn locks_to_bytes(locks: &[Lock]) -> Vec<u8> {
     }
     let mut out = vec![SHARED];
     for lock in locks {
-        assert!(lock.shared, "an exclusive lock beside others");
+        assert!(lock.shared, "an exclusive lock cannot coexist with other locks");
         encode_compact_bytes(&mut out, &lock.to_bytes());
     }
     out
 }
 
-/// Reads the form of [`locks_to_bytes`].
+/// Parses the format written by [`locks_to_bytes`].
+///
+/// # Errors
+///
+/// Fails if any lock record is malformed.
 pub fn parse_locks(stored: &[u8]) -> Result<KeyLocks, CodecError> {
     let Some((&SHARED, mut shared)) = stored.split_first() else {
         return Ok(smallvec![Lock::parse(stored)?]);
@@ -284,7 +297,8 @@ pub fn parse_locks(stored: &[u8]) -> Result<KeyLocks, CodecError> {
     Ok(locks)
 }
 
-/// What a client learns about the locks of a key. Those that are shared are listed inside; the outer fields are those of the first.
+/// Builds the `LockInfo` for all locks on a key. Shared locks are listed in `shared_lock_infos`, and the
+/// outer fields describe the first one.
 #[must_use]
 pub fn info_of(locks: &[Lock], key: &Bytes) -> LockInfo {
     let mut info = locks[0].to_info(key.clone());

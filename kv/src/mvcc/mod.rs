@@ -1,12 +1,12 @@
-//! Multi-version records over a region's snapshot.
+//! Multi-version concurrency control (MVCC) records on top of a region snapshot.
 //!
 //! | CF | key | content |
 //! |---|---|---|
-//! | `lock` | `mce(key)` | at most one [`lock::Lock`]: a transaction in flight |
-//! | `write` | `mce(key) ‖ !commit_ts` | [`write::Write`] records, newest first; values up to 255 bytes inside |
+//! | `lock` | `mce(key)` | the `Lock` of an in-flight transaction, or several shared locks |
+//! | `write` | `mce(key) ‖ !commit_ts` | `Write` records, newest first, with values of up to 255 bytes inline |
 //! | `default` | `mce(key) ‖ !start_ts` | longer values |
 //!
-//! Source: Percolator (OSDI '10) §2.2; record layouts as in TiKV.
+//! `mce` is the memcomparable encoding. Source: Percolator (OSDI '10) §2.2; the record layouts follow TiKV.
 
 pub mod changes;
 pub mod export;
@@ -25,55 +25,56 @@ use rutile_proto::codec::CodecError;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::{self, LockInfo};
 
-/// Values up to this many bytes lie inside the lock and write records.
+/// Maximum length of a value that is inlined in lock and write records.
 pub const SHORT_VALUE_LEN_MAX: usize = 255;
-/// How many versions a cursor steps over before it seeks instead.
+/// Number of versions that a cursor skips one by one before it seeks instead.
 pub(crate) const STEPS_BEFORE_SEEK_MAX: usize = 8;
 
-/// Result of the MVCC floor.
+/// Result type of the MVCC layer.
 pub type Result<T> = std::result::Result<T, Error>;
 
-/// What a read of versions can meet.
+/// An error of an MVCC read.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The engine failed.
     #[error(transparent)]
     Engine(#[from] crate::engine::Error),
-    /// A stored record is not one that this store writes.
+    /// A stored record is malformed.
     #[error("malformed record: {0}")]
     Malformed(#[from] CodecError),
-    /// A version names a value that is not there.
+    /// A write record refers to a value that does not exist.
     #[error("value of version start_ts {start_ts} is missing")]
     ValueMissing {
-        /// Of the transaction that wrote it.
+        /// Start timestamp of the transaction that wrote the record.
         start_ts: Timestamp,
     },
-    /// Another transaction's lock blocks us; resolve it, then retry.
+    /// Another transaction's lock blocks the read; resolve it and retry.
     #[error("key locked by start_ts {}", .0.lock_version)]
     KeyIsLocked(Box<LockInfo>),
-    /// A read that promised to see everything met a newer version; take a new timestamp.
+    /// An `RcCheckTs` read found a newer version; retry with a new timestamp.
     #[error("a version newer than {} exists", .0.start_ts)]
     RcCheckTs(Box<kvrpcpb::WriteConflict>),
 }
 
-/// How a read treats locks and versions.
+/// Options that control how a read treats locks and versions.
 #[derive(Debug, Clone, Default)]
 pub struct ReadOptions {
     /// The snapshot's timestamp; `MAX` reads the newest version.
     pub ts: Timestamp,
     pub isolation: kvrpcpb::IsolationLevel,
-    /// Transactions whose locks are known not to matter.
+    /// Start timestamps of transactions whose locks can be ignored.
     pub bypass_locks: Vec<u64>,
-    /// Transactions known to be committed before `ts`: the value of their lock is the visible version.
+    /// Start timestamps of transactions known to have committed before `ts`. The value in their lock is the
+    /// visible version.
     pub access_locks: Vec<u64>,
-    /// Leave values empty.
+    /// Whether to return empty values.
     pub key_only: bool,
-    /// Do not keep what was read in the block cache.
+    /// Whether to avoid filling the block cache.
     pub skip_cache: bool,
 }
 
 impl ReadOptions {
-    /// The request's wishes.
+    /// Builds the options from a request context.
     #[must_use]
     pub fn from_context(ctx: &kvrpcpb::Context, ts: Timestamp) -> Self {
         ReadOptions {
@@ -86,7 +87,7 @@ impl ReadOptions {
         }
     }
 
-    /// Snapshot isolation at `ts` with no known locks.
+    /// Creates options for snapshot isolation at `ts`, with no bypassed locks.
     #[must_use]
     pub fn at(ts: Timestamp) -> Self {
         ReadOptions { ts, ..ReadOptions::default() }
@@ -97,7 +98,7 @@ impl ReadOptions {
     }
 }
 
-/// What a lock means for a read.
+/// The effect of a lock on a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum LockEffect {
     /// Read the committed versions.

@@ -1,4 +1,5 @@
-//! Pairs that a scan hands over: keys in the form they are in, and copies in few allocations.
+//! Key-value pairs produced by scans: borrowed keys in either encoding, and an arena that copies pairs with
+//! few allocations.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use rutile_proto::codec;
@@ -8,14 +9,14 @@ use super::Result;
 /// The key of a visited pair.
 #[derive(Clone, Copy)]
 pub enum PairKey<'a> {
-    /// In PD form.
+    /// A memcomparable-encoded key, as used in region boundaries.
     Encoded(&'a [u8]),
-    /// In request form.
+    /// A raw key, as sent in requests.
     Raw(&'a [u8]),
 }
 
 impl PairKey<'_> {
-    /// Its length as it is held.
+    /// Returns the length of the key in its current encoding.
     #[must_use]
     pub fn len(&self) -> usize {
         match self {
@@ -23,13 +24,17 @@ impl PairKey<'_> {
         }
     }
 
-    /// Whether it is the empty key.
+    /// Returns whether the key is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Appends its request form.
+    /// Appends the raw key to `out`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if an encoded key is malformed.
     pub fn raw_into(&self, out: &mut Vec<u8>) -> Result<()> {
         match *self {
             PairKey::Raw(key) => out.extend_from_slice(key),
@@ -39,7 +44,8 @@ impl PairKey<'_> {
     }
 }
 
-/// Keys and values of many pairs in few allocations. A pair keeps its whole piece of at most [`PIECE_BYTES_MAX`] alive.
+/// Arena that copies many keys and values into shared chunks of at most 32 KiB. A copied key or value keeps
+/// its whole chunk alive.
 #[derive(Default)]
 pub struct Arena {
     piece: BytesMut,
@@ -48,7 +54,7 @@ pub struct Arena {
 
 const PIECE_BYTES_MIN: usize = 1 << 10;
 const PIECE_BYTES_MAX: usize = 32 << 10;
-/// Longer values have allocations of their own.
+/// Values longer than this get their own allocation.
 const SHARED_BYTES_MAX: usize = 2 << 10;
 
 impl Arena {
@@ -59,7 +65,11 @@ impl Arena {
         }
     }
 
-    /// A copy of the key in request form.
+    /// Returns a copy of the raw key.
+    ///
+    /// # Errors
+    ///
+    /// Fails if an encoded key is malformed.
     pub fn key(&mut self, key: PairKey<'_>) -> Result<Bytes> {
         match key {
             PairKey::Raw(key) => Ok(self.value(key)),
@@ -67,7 +77,7 @@ impl Arena {
         }
     }
 
-    /// A copy of a value.
+    /// Returns a copy of `value`.
     pub fn value(&mut self, value: &[u8]) -> Bytes {
         if value.is_empty() || value.len() > SHARED_BYTES_MAX {
             return Bytes::copy_from_slice(value);
@@ -77,7 +87,7 @@ impl Arena {
         self.piece.split().freeze()
     }
 
-    /// The request form of a key.
+    /// Decodes an encoded key into the arena.
     pub(super) fn raw_key(&mut self, mut encoded: &[u8]) -> Result<Bytes> {
         self.reserve(encoded.len());
         codec::decode_bytes_into(&mut encoded, &mut self.piece)?;

@@ -1,4 +1,5 @@
-//! One key at one timestamp: a bloom-filtered lookup in CF `lock`, then one seek in CF `write`.
+//! MVCC point get: a bloom-filtered lookup in the `lock` CF, then one seek in the `write` CF. Counterpart of
+//! TiKV's `PointGetter`.
 
 use bytes::Bytes;
 use rutile_proto::ids::Timestamp;
@@ -12,14 +13,14 @@ use super::{LockEffect, ReadOptions, Result, STEPS_BEFORE_SEEK_MAX, blocked, loc
 use crate::engine::{Cf, IterOptions};
 use crate::raftstore::{RegionIterator, RegionSnapshot};
 
-/// A value and when it was committed (zero when read through a lock).
+/// A value and its commit timestamp (zero if the value was read through a lock).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Version {
     pub value: Bytes,
     pub commit_ts: Timestamp,
 }
 
-/// Reads keys of one snapshot in any order; keeps its cursor between them.
+/// Reads keys from one snapshot in any order, reusing its cursor.
 pub struct PointGetter<'a> {
     snapshot: &'a RegionSnapshot,
     options: &'a ReadOptions,
@@ -27,13 +28,18 @@ pub struct PointGetter<'a> {
 }
 
 impl<'a> PointGetter<'a> {
-    /// A getter; opens no cursor yet.
+    /// Creates a getter. The cursor is opened on first use.
     #[must_use]
     pub fn new(snapshot: &'a RegionSnapshot, options: &'a ReadOptions) -> Self {
         PointGetter { snapshot, options, cursor: None }
     }
 
-    /// The visible version of `key`, if there is one.
+    /// Returns the visible version of `key`, if any.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `KeyIsLocked` or `RcCheckTs` if the read conflicts with a lock or a newer version, or if
+    /// storage cannot be read.
     pub fn get(&mut self, key: &Key) -> Result<Option<Version>> {
         if self.options.checks_locks()
             && let Some(stored) = self.snapshot.get(Cf::Lock, key.encoded())?

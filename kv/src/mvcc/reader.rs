@@ -1,4 +1,5 @@
-//! Reads of locks and versions for commands that write: conflict checks and commit records.
+//! MVCC reader for write commands: loads locks and write records for conflict checks and transaction status.
+//! Counterpart of TiKV's `MvccReader`.
 
 use std::sync::Arc;
 
@@ -13,47 +14,54 @@ use super::{Error, Result};
 use crate::engine::{Cf, IterOptions};
 use crate::raftstore::{RegionIterator, RegionSnapshot};
 
-/// What became of a transaction on one key.
+/// The commit or rollback record of a transaction on one key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TxnRecord {
-    /// A record of its own: committed at `commit_ts`, or a Rollback.
+    /// The transaction's own record: a commit at `commit_ts`, or a rollback.
     Own { commit_ts: Timestamp, write: Write },
-    /// Rolled back; the mark is on another transaction's record with commit_ts = its start_ts.
+    /// The transaction was rolled back. The flag is on another transaction's record, whose `commit_ts` equals
+    /// this `start_ts`.
     OverlappedRollback,
-    /// Nothing. `overlapped` is another transaction's record at commit_ts = its start_ts.
+    /// No record exists. `overlapped` is another transaction's record whose `commit_ts` equals this
+    /// `start_ts`.
     None { overlapped: Option<Write> },
 }
 
-/// Reads one snapshot; keeps its cursor between keys.
+/// Reads locks and write records from one snapshot, reusing its cursor.
 pub struct MvccReader {
     snapshot: RegionSnapshot,
     write_cursor: Option<RegionIterator>,
-    /// Knows the newest records of some keys.
+    /// Cache of the newest records of some keys.
     known: Option<Arc<VersionCache>>,
-    /// The record found last is from there: the cursor is elsewhere.
+    /// The last record came from the cache, so the cursor is not positioned on it.
     is_from_known: bool,
 }
 
 impl MvccReader {
-    /// A reader of `snapshot`.
+    /// Creates a reader over `snapshot`.
     #[must_use]
     pub fn new(snapshot: RegionSnapshot) -> Self {
         MvccReader { snapshot, write_cursor: None, known: None, is_from_known: false }
     }
 
-    /// The same, with what is known of keys that nobody else changes meanwhile.
+    /// Makes the reader consult the version cache. The caller must prevent concurrent changes to the keys
+    /// that it reads.
     #[must_use]
     pub fn knowing(self, known: Option<Arc<VersionCache>>) -> Self {
         MvccReader { known, ..self }
     }
 
-    /// What is read.
+    /// Returns the underlying snapshot.
     #[must_use]
     pub fn snapshot(&self) -> &RegionSnapshot {
         &self.snapshot
     }
 
-    /// The stored locks of `key`.
+    /// Returns the persisted locks on `key`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if storage cannot be read or the lock record is corrupt.
     pub fn load_locks(&self, key: &Key) -> Result<KeyLocks> {
         if self.known.as_ref().is_some_and(|known| known.is_unlocked(key.encoded())) {
             return Ok(KeyLocks::default());
@@ -62,7 +70,11 @@ impl MvccReader {
         Ok(stored.map(|bytes| parse_locks(&bytes)).transpose()?.unwrap_or_default())
     }
 
-    /// The newest record of `key` with commit_ts ≤ `ts`.
+    /// Returns the newest write record of `key` with `commit_ts <= ts`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if storage cannot be read or the record is corrupt.
     pub fn seek_write(&mut self, key: &Key, ts: Timestamp) -> Result<Option<(Timestamp, Write)>> {
         let found = self.known.as_ref().and_then(|known| known.newest_record(key.encoded(), ts));
         self.is_from_known = found.is_some();
@@ -81,10 +93,14 @@ impl MvccReader {
         current_write(cursor, key)
     }
 
-    /// The record after the one last found by [`MvccReader::seek_write`].
+    /// Returns the next older record after the one last found by [`MvccReader::seek_write`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if storage cannot be read or the record is corrupt.
     pub fn next_write(&mut self, key: &Key) -> Result<Option<(Timestamp, Write)>> {
         if std::mem::take(&mut self.is_from_known) {
-            // It was the newest one.
+            // The cache only returns the newest record, so position the cursor there.
             self.seek_stored(key, Timestamp::MAX)?;
         }
         let cursor = self.write_cursor.as_mut().expect("next_write follows seek_write");
@@ -95,7 +111,11 @@ impl MvccReader {
         current_write(cursor, key)
     }
 
-    /// The newest Put or Delete of `key` with commit_ts ≤ `ts`.
+    /// Returns the newest Put or Delete of `key` with `commit_ts <= ts`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if storage cannot be read or a record is corrupt.
     pub fn visible_write(&mut self, key: &Key, ts: Timestamp) -> Result<Option<(Timestamp, Write)>> {
         let mut found = self.seek_write(key, ts)?;
         while let Some((_, write)) = &found {
@@ -107,7 +127,11 @@ impl MvccReader {
         Ok(found)
     }
 
-    /// The value of `key` at `ts`, ignoring locks.
+    /// Returns the value of `key` at `ts`, ignoring locks.
+    ///
+    /// # Errors
+    ///
+    /// Fails if storage cannot be read, a record is corrupt or the value is missing.
     pub fn value_at(&mut self, key: &Key, ts: Timestamp) -> Result<Option<Bytes>> {
         match self.visible_write(key, ts)? {
             Some((_, write)) => self.value_of(key, &write),
@@ -115,7 +139,11 @@ impl MvccReader {
         }
     }
 
-    /// The value a version gives to `key`; `None` when it is a removal.
+    /// Returns the value that `write` assigns to `key`, or `None` if it is not a Put.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `ValueMissing` if a long value is not in the `default` CF, or if storage cannot be read.
     pub fn value_of(&self, key: &Key, write: &Write) -> Result<Option<Bytes>> {
         match (write.write_type, &write.short_value) {
             (WriteType::Put, Some(value)) => Ok(Some(value.clone())),
@@ -126,10 +154,14 @@ impl MvccReader {
         }
     }
 
-    /// What became of the transaction `start_ts` on `key`.
+    /// Returns the commit or rollback record of transaction `start_ts` on `key`.
     ///
-    /// A pessimistic transaction with a smaller start_ts can have a larger commit_ts: all versions down to `start_ts`
-    /// are looked at.
+    /// A pessimistic transaction with a smaller `start_ts` can have a larger `commit_ts`, so all versions
+    /// down to `start_ts` are examined.
+    ///
+    /// # Errors
+    ///
+    /// Fails if storage cannot be read or a record is corrupt.
     pub fn txn_record(&mut self, key: &Key, start_ts: Timestamp) -> Result<TxnRecord> {
         let mut found = self.seek_write(key, Timestamp::MAX)?;
         while let Some((commit_ts, write)) = found {
@@ -150,8 +182,12 @@ impl MvccReader {
         Ok(TxnRecord::None { overlapped: None })
     }
 
-    /// Locks in `[start, end)` (PD form, clamped to the region) that `want` accepts, until there are `limit` (0 = all) or more:
-    /// those of one key stay together.
+    /// Returns the locks in `[start, end)` (encoded keys, clamped to the region) that pass `filter`. Stops
+    /// after `limit` locks (0 means no limit), but always returns all the locks of one key together.
+    ///
+    /// # Errors
+    ///
+    /// Fails if storage cannot be read or a lock record is corrupt.
     pub fn scan_locks(
         &self,
         start: &[u8],
@@ -186,7 +222,7 @@ fn current_write(cursor: &RegionIterator, key: &Key) -> Result<Option<(Timestamp
     Ok(Some((commit_ts, WriteRef::parse(cursor.value())?.to_owned())))
 }
 
-/// A value that is too long for its write record.
+/// Loads a value that is too long to be inlined in its write record.
 pub(super) fn load_long_value(
     snapshot: &RegionSnapshot,
     encoded: &[u8],

@@ -1,6 +1,7 @@
-//! A range at one timestamp, forward or backward: one cursor over CF `write`, one over CF `lock`, merged by key.
+//! MVCC range scan at one timestamp, forward or backward. Merges a cursor over the `write` CF with a cursor
+//! over the `lock` CF.
 //!
-//! Unwanted versions are stepped over a few times, then sought past.
+//! Irrelevant versions are skipped with a few `next` calls, then with a seek.
 
 use std::cmp::Ordering;
 
@@ -21,35 +22,35 @@ use super::{
 use crate::engine::{Cf, IterOptions};
 use crate::raftstore::{RegionIterator, RegionSnapshot};
 
-/// A key (request form) with its visible version, or the error that its lock is.
+/// A raw key with its visible version, or with the error caused by its lock.
 pub type ScanItem = (Bytes, std::result::Result<Version, Error>);
 
-/// Walks the visible versions of `[lower, upper)`.
+/// Iterates over the visible versions in `[lower, upper)`.
 pub struct Scanner {
     snapshot: RegionSnapshot,
     options: ReadOptions,
     reverse: bool,
     write: RegionIterator,
-    /// `None` when locks do not matter.
+    /// Cursor over the `lock` CF; `None` if locks are ignored or checked after the scan.
     lock: Option<RegionIterator>,
     started: bool,
-    /// Room for the key that is looked at; after [`Scanner::visit`], the last one visited.
+    /// Buffer for the current key. After `visit`, it holds the last visited key.
     encoded: Vec<u8>,
     arena: Arena,
-    /// Over CF `default`, for [`Scanner::visit`].
+    /// Cursor over the `default` CF, used by `visit`.
     values: Option<RegionIterator>,
     visited: bool,
     newer_seen: bool,
-    /// The newest version of all keys visited.
+    /// Largest commit timestamp among the visited keys.
     newest: Timestamp,
-    /// Bounds of the range, in PD form.
+    /// Bounds of the range, as encoded keys.
     bounds: (Vec<u8>, Vec<u8>),
-    /// Up to where [`Scanner::visit`] has looked for locks: the first key behind it.
+    /// Exclusive end of the range that `visit` has already checked for locks.
     checked_to: Vec<u8>,
 }
 
 impl Scanner {
-    /// A scanner over `[lower, upper)` (PD form, empty = unbounded), clamped to the region.
+    /// Creates a scanner over `[lower, upper)` (encoded keys; empty means unbounded), clamped to the region.
     #[must_use]
     pub fn new(
         snapshot: &RegionSnapshot,
@@ -83,11 +84,16 @@ impl Scanner {
         }
     }
 
-    /// Hands visible pairs over until `take` is false (there may be more then: true), or the range ends (false). A key that is locked
-    /// ends the scan with its error, which may come after the pairs around it have been handed over: they are worth nothing then.
+    /// Passes visible pairs to `visitor` until it returns false or the range ends. Returns true if the
+    /// visitor stopped the scan, so that more pairs may remain.
     ///
-    /// Locks are looked for behind the pairs, as far as those went: removed locks leave many records behind, which a look ahead over the
-    /// whole range would step over for each page again.
+    /// Locks are checked after the pairs, and only over the range visited. Removed locks leave many
+    /// tombstones, which checking the whole range would skip again for every page.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a key is locked, storage cannot be read or the visitor fails. A lock may be reported after
+    /// nearby pairs were visited; the caller must then discard them.
     pub fn visit<E: From<Error>>(
         &mut self,
         take: &mut dyn FnMut(PairKey<'_>, &[u8]) -> std::result::Result<bool, E>,
@@ -122,7 +128,11 @@ impl Scanner {
         Ok(more)
     }
 
-    /// As [`Scanner::visit`], of these keys only (in PD form), and any lock in the range.
+    /// Like `visit`, but only for the given encoded keys. Locks are checked over the whole range.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a key in the range is locked, storage cannot be read or the visitor fails.
     pub fn visit_keys<E: From<Error>>(
         &mut self,
         keys: &[Vec<u8>],
@@ -140,7 +150,7 @@ impl Scanner {
         Ok(self.check_locks(false)?)
     }
 
-    /// As [`Scanner::visit`], in any direction and isolation.
+    /// General path of `visit`, for any direction and isolation level.
     fn visit_merged<E: From<Error>>(
         &mut self,
         take: &mut dyn FnMut(PairKey<'_>, &[u8]) -> std::result::Result<bool, E>,
@@ -162,7 +172,7 @@ impl Scanner {
         }
     }
 
-    /// The visible version of the key under the write cursor, whose key goes to `encoded`.
+    /// Returns the visible version of the key under the write cursor and copies the key to `encoded`.
     fn step_committed(&mut self) -> Result<Option<Version>> {
         let mut encoded = std::mem::take(&mut self.encoded);
         encoded.clear();
@@ -172,10 +182,11 @@ impl Scanner {
         version
     }
 
-    /// Fails for a lock between what was checked before and the last key visited (the end of the range, if there is no more).
+    /// Checks for blocking locks from `checked_to` through the last visited key, or to the end of the range
+    /// if `more` is false.
     fn check_locks(&mut self, more: bool) -> Result<()> {
         let upper = match more {
-            // Just behind the key: nothing is between it and itself with a byte more.
+            // Appending a zero byte gives the key's immediate successor.
             true => self.encoded.iter().copied().chain([0]).collect(),
             false => self.bounds.1.clone(),
         };
@@ -200,8 +211,8 @@ impl Scanner {
         Ok(())
     }
 
-    /// Forward: hands the pair under the cursor over where the newest version is visible, and says whether `take` wants more.
-    /// `None`: it is not as simple, or there is no more.
+    /// Forward fast path: if the newest version of the current key is visible, passes it to `visitor` and
+    /// returns whether to continue. Returns `None` if the fast path does not apply or the range is exhausted.
     fn visit_plain<E: From<Error>>(
         &mut self,
         take: &mut dyn FnMut(PairKey<'_>, &[u8]) -> std::result::Result<bool, E>,
@@ -225,7 +236,7 @@ impl Scanner {
         Ok(Some(go_on))
     }
 
-    /// Hands the newest version over that is one of the key under the cursor, if it is a value, and leaves the key.
+    /// Passes the newest version of the current key to `visitor` if it is a Put, then moves past the key.
     fn take_newest<E: From<Error>>(
         &mut self,
         encoded: &[u8],
@@ -235,7 +246,7 @@ impl Scanner {
         loop {
             let write = WriteRef::parse(self.write.value()).map_err(Error::from)?;
             match (write.write_type, write.short_value) {
-                // A mark that guarded the row, or of a transaction that is none.
+                // Lock and Rollback records carry no data.
                 (WriteType::Lock | WriteType::Rollback, _) => {
                     self.write.next().map_err(Error::from)?;
                     if self.on_key(encoded) {
@@ -259,7 +270,8 @@ impl Scanner {
         }
     }
 
-    /// A cursor on the long value of a version. Rows come in the order of their values, so that the next is mostly near.
+    /// Positions the value cursor on a long value. Values are stored in key order, so the next one is usually
+    /// close.
     fn seek_value(&mut self, encoded: &[u8], start_ts: Timestamp) -> Result<&RegionIterator> {
         let wanted = append_ts(encoded, start_ts);
         let snapshot = &self.snapshot;
@@ -282,7 +294,11 @@ impl Scanner {
         Err(Error::ValueMissing { start_ts })
     }
 
-    /// The last key visited, in request form.
+    /// Returns the last visited key as a raw key.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the key cannot be decoded.
     pub fn last_key(&self) -> Result<Option<Vec<u8>>> {
         if !self.visited {
             return Ok(None);
@@ -290,14 +306,19 @@ impl Scanner {
         Ok(Some(codec::decode_bytes_exact(&self.encoded)?))
     }
 
-    /// From which timestamp on the keys that the last visits went over are seen as they were, as long as nothing is written. `None` if
-    /// not even a later snapshot sees them so: a newer version was met, or a lock.
+    /// Returns and resets the timestamp from which every snapshot sees the recently visited keys as this scan
+    /// did, provided that nothing is written. Returns `None` if the scan met a newer version or a lock, so
+    /// that a later snapshot may differ.
     pub fn take_settled(&mut self) -> Option<Timestamp> {
         let newest = std::mem::take(&mut self.newest);
         (!std::mem::take(&mut self.newer_seen)).then_some(newest)
     }
 
-    /// The next key that is visible or locked; `None` at the end.
+    /// Returns the next visible or locked key, or `None` at the end of the range.
+    ///
+    /// # Errors
+    ///
+    /// Fails if storage cannot be read or a record is corrupt. Lock conflicts are returned inside the item.
     #[allow(clippy::should_implement_trait)]
     pub fn next(&mut self) -> Result<Option<ScanItem>> {
         if !self.started {
@@ -361,7 +382,8 @@ impl Scanner {
         Ok(())
     }
 
-    /// Puts the key both cursors come to next into `encoded`; says which of them (lock, write) stand on it.
+    /// Copies the next key of the two cursors to `encoded` and returns which cursors (lock, write) are
+    /// positioned on it.
     fn current(&self, encoded: &mut Vec<u8>) -> Result<Option<(bool, bool)>> {
         let written = if self.write.valid() { Some(split_ts(self.write.key())?.0) } else { None };
         let locked = self.lock.as_ref().filter(|c| c.valid()).map(RegionIterator::key);
@@ -379,7 +401,7 @@ impl Scanner {
         Ok(Some(stand))
     }
 
-    /// Judges the lock under the lock cursor and moves past it. The inner error is the key's, not the scan's.
+    /// Evaluates the lock under the lock cursor and moves past it. The inner error applies to this key only.
     fn step_lock(&mut self, encoded: &[u8]) -> Result<Result<LockView>> {
         let cursor = self.lock.as_mut().expect("a locked key comes from the lock cursor");
         let lock = Lock::parse_exclusive(cursor.value())?;
@@ -408,7 +430,7 @@ impl Scanner {
         })
     }
 
-    /// The visible version of the key under the write cursor; moves past the key.
+    /// Returns the visible version of the key under the write cursor and moves past the key.
     fn committed(&mut self, encoded: &[u8]) -> Result<Option<Version>> {
         if self.reverse { self.committed_backward(encoded) } else { self.committed_forward(encoded) }
     }
@@ -417,7 +439,7 @@ impl Scanner {
         self.write.valid() && split_ts(self.write.key()).is_ok_and(|(k, _)| k == encoded)
     }
 
-    /// The cursor is on the newest version and goes to older ones.
+    /// Finds the visible version, moving from the newest version to older ones.
     fn committed_forward(&mut self, encoded: &[u8]) -> Result<Option<Version>> {
         let ts = self.options.ts;
         let mut steps = 0;
@@ -446,7 +468,8 @@ impl Scanner {
         Ok(version)
     }
 
-    /// The cursor is on a version ≤ ts: the first Put or Delete from here on.
+    /// Returns the value of the first Put or Delete at or after the cursor, which must be on a version at or
+    /// below the read timestamp.
     fn newest_from_here(&mut self, encoded: &[u8]) -> Result<Option<Version>> {
         while self.on_key(encoded) {
             let (_, commit_ts) = split_ts(self.write.key())?;
@@ -468,7 +491,7 @@ impl Scanner {
         Ok(None)
     }
 
-    /// The cursor is on the oldest version and goes to newer ones.
+    /// Finds the visible version, moving from the oldest version to newer ones.
     fn committed_backward(&mut self, encoded: &[u8]) -> Result<Option<Version>> {
         let ts = self.options.ts;
         let mut best: Option<(Timestamp, Write)> = None;
@@ -510,7 +533,7 @@ impl Scanner {
         Ok(Some(Version { value, commit_ts }))
     }
 
-    /// Moves the write cursor off `encoded`, in scan direction.
+    /// Moves the write cursor past all versions of `encoded`, in scan direction.
     fn leave_key(&mut self, encoded: &[u8]) -> Result<()> {
         if !self.write.valid() && self.reverse {
             // A seek within the key ran off the upper bound.
@@ -530,7 +553,7 @@ impl Scanner {
                 (true, true) => self.write.seek_for_prev(&append_ts(encoded, Timestamp::MAX))?,
             };
         }
-        // A backward scan may have gone forward past the key while it looked for the version.
+        // A backward scan may have moved forward past the key while seeking the version.
         if self.reverse && self.write.valid() && split_ts(self.write.key())?.0 > encoded {
             self.write.seek_for_prev(&append_ts(encoded, Timestamp::MAX))?;
         }
@@ -538,11 +561,11 @@ impl Scanner {
     }
 }
 
-/// What a lock lets a scan see.
+/// The data that a scan sees on a locked key.
 enum LockView {
     /// The committed versions.
     Committed,
-    /// The lock's own value; `None` is a removal.
+    /// The lock's own value; `None` for a delete.
     Value(Option<Version>),
 }
 

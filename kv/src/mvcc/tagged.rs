@@ -6,10 +6,10 @@ use rutile_proto::codec::CodecError;
 
 type Result<T> = std::result::Result<T, CodecError>;
 
-/// Longest encoding of a u64 in bytes.
+/// Maximum encoded length of a `u64`, in bytes.
 pub const VAR_U64_LEN_MAX: usize = 10;
 
-/// Appends an unsigned integer, 7 bits a byte, low bits first.
+/// Appends an unsigned integer, 7 bits per byte, low bits first.
 pub fn encode_var_u64(out: &mut Vec<u8>, mut v: u64) {
     while v >= 0x80 {
         out.push(v as u8 | 0x80);
@@ -18,20 +18,28 @@ pub fn encode_var_u64(out: &mut Vec<u8>, mut v: u64) {
     out.push(v as u8);
 }
 
-/// Appends bytes behind their length.
+/// Appends length-prefixed bytes.
 pub fn encode_compact_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     encode_var_u64(out, (bytes.len() as u64) << 1);
     out.extend_from_slice(bytes);
 }
 
 /// Reads one byte.
+///
+/// # Errors
+///
+/// Fails with `UnexpectedEof` if the input is empty.
 pub fn decode_u8(input: &mut &[u8]) -> Result<u8> {
     let (&first, rest) = input.split_first().ok_or(CodecError::UnexpectedEof)?;
     *input = rest;
     Ok(first)
 }
 
-/// Reads what [`encode_var_u64`] wrote.
+/// Decodes an integer written by [`encode_var_u64`].
+///
+/// # Errors
+///
+/// Fails if the input is truncated or the value overflows a `u64`.
 pub fn decode_var_u64(input: &mut &[u8]) -> Result<u64> {
     let mut v = 0u64;
     for shift in (0..70).step_by(7) {
@@ -48,6 +56,10 @@ pub fn decode_var_u64(input: &mut &[u8]) -> Result<u64> {
 }
 
 /// Reads `len` bytes without copying them.
+///
+/// # Errors
+///
+/// Fails with `UnexpectedEof` if fewer than `len` bytes remain.
 pub fn decode_slice<'a>(input: &mut &'a [u8], len: usize) -> Result<&'a [u8]> {
     if input.len() < len {
         return Err(CodecError::UnexpectedEof);
@@ -57,7 +69,11 @@ pub fn decode_slice<'a>(input: &mut &'a [u8], len: usize) -> Result<&'a [u8]> {
     Ok(head)
 }
 
-/// Reads what [`encode_compact_bytes`] wrote.
+/// Decodes bytes written by [`encode_compact_bytes`].
+///
+/// # Errors
+///
+/// Fails if the input is truncated or the length is invalid.
 pub fn decode_compact_bytes<'a>(input: &mut &'a [u8]) -> Result<&'a [u8]> {
     let zigzag = decode_var_u64(input)?;
     if zigzag & 1 == 1 {

@@ -1,4 +1,5 @@
-//! The changes one command makes, gathered before they are replicated together.
+//! Write buffer of one transactional command; its changes are replicated atomically. Counterpart of TiKV's
+//! `MvccTxn`.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +14,7 @@ use super::write::Write;
 use crate::engine::Cf;
 use crate::raftstore::Modify;
 
-/// A change of the pessimistic locks kept in memory.
+/// A change to the in-memory pessimistic locks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MemoryChange {
     /// Sets the lock of a key.
@@ -22,23 +23,28 @@ pub enum MemoryChange {
     Remove(Key, Timestamp),
 }
 
-/// What becomes of one transaction's stored lock on a key that it shares with others.
+/// A change to one transaction's persisted shared lock on a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SharedChange {
     pub key: Key,
     pub start_ts: Timestamp,
-    /// `None` removes it.
+    /// The new lock; `None` removes it.
     pub lock: Option<Lock>,
 }
 
-/// The changes of the records in which shared locks lie together.
+/// Merges shared lock changes into the existing lock records, which hold all the shared locks of a key, and
+/// returns the resulting writes.
+///
+/// # Errors
+///
+/// Fails if the existing locks cannot be read.
 pub fn merge_shared(reader: &MvccReader, changes: Vec<SharedChange>) -> Result<Vec<Modify>> {
     let mut by_key: BTreeMap<Key, KeyLocks> = BTreeMap::new();
     for SharedChange { key, start_ts, lock } in changes {
         if !by_key.contains_key(&key) {
             by_key.insert(key.clone(), reader.load_locks(&key)?);
         }
-        let locks = by_key.get_mut(&key).expect("was put there");
+        let locks = by_key.get_mut(&key).expect("the key was just inserted");
         locks.retain(|other| other.start_ts != start_ts);
         locks.extend(lock);
     }
@@ -55,43 +61,44 @@ pub fn merge_shared(reader: &MvccReader, changes: Vec<SharedChange>) -> Result<V
 /// All changes of a command.
 #[derive(Debug, Default)]
 pub struct TxnParts {
-    /// To be replicated.
+    /// Writes to replicate.
     pub modifies: Vec<Modify>,
-    /// To be replicated as well, once merged with what else is on the keys.
+    /// Shared lock changes, replicated after they are merged with the other locks on their keys.
     pub shared: Vec<SharedChange>,
     pub memory: Vec<MemoryChange>,
-    /// Keys of which a lock goes away.
+    /// Keys on which a lock is released.
     pub released: Vec<Key>,
-    /// Whether data is added, which a full disk refuses; everything else ends what has begun.
+    /// Whether the command adds data and is therefore rejected when the disk is full. Other commands only
+    /// finish existing transactions.
     pub adds_data: bool,
 }
 
-/// The gathered changes of one command.
+/// Buffers the changes of one command.
 #[derive(Debug, Default)]
 pub struct MvccTxn {
     parts: TxnParts,
 }
 
 impl MvccTxn {
-    /// No changes.
+    /// Creates an empty buffer.
     #[must_use]
     pub fn new() -> Self {
         MvccTxn::default()
     }
 
-    /// Whether nothing changes, neither in storage nor in memory.
+    /// Returns whether there are no changes, either persisted or in memory.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.parts.modifies.is_empty() && self.parts.shared.is_empty() && self.parts.memory.is_empty()
     }
 
-    /// How many changes are to be replicated.
+    /// Returns the number of writes to replicate.
     #[must_use]
     pub fn modify_count(&self) -> usize {
         self.parts.modifies.len()
     }
 
-    /// What was gathered.
+    /// Returns the buffered changes.
     #[must_use]
     pub fn into_parts(self) -> TxnParts {
         self.parts
@@ -105,12 +112,12 @@ impl MvccTxn {
         self.parts.modifies.push(Modify::Delete(cf, key.into()));
     }
 
-    /// Notes that data is added.
+    /// Marks the command as adding data.
     pub fn set_adds_data(&mut self) {
         self.parts.adds_data = true;
     }
 
-    /// Stores a lock; an exclusive one takes the place of whatever is there.
+    /// Persists a lock. An exclusive lock replaces any existing lock record.
     pub fn put_lock(&mut self, key: &Key, lock: &Lock) {
         if lock.shared {
             let (start_ts, lock) = (lock.start_ts, Some(lock.clone()));
@@ -120,7 +127,7 @@ impl MvccTxn {
         self.put(Cf::Lock, Bytes::copy_from_slice(key.encoded()), lock.to_bytes());
     }
 
-    /// Sets a lock where it is already: in memory, or stored.
+    /// Updates a lock in its current location: in memory or in storage.
     pub fn update_lock(&mut self, key: &Key, lock: &Lock, in_memory: bool) {
         if in_memory {
             self.put_memory_lock(key, lock.clone());
@@ -129,17 +136,17 @@ impl MvccTxn {
         }
     }
 
-    /// Sets a pessimistic lock in memory; the scheduler stores it instead when memory is short.
+    /// Sets an in-memory pessimistic lock. The scheduler persists it instead if the memory limit is reached.
     pub fn put_memory_lock(&mut self, key: &Key, lock: Lock) {
         self.parts.memory.push(MemoryChange::Put(key.clone(), lock));
     }
 
-    /// Forgets a lock in memory because a stored one takes its place.
+    /// Removes an in-memory lock that is being replaced by a persisted one.
     pub fn replace_memory_lock(&mut self, key: &Key, start_ts: Timestamp) {
         self.parts.memory.push(MemoryChange::Remove(key.clone(), start_ts));
     }
 
-    /// Removes a lock from where it is; its waiters are woken.
+    /// Releases a lock, in memory or in storage, and records the key so that its waiters are woken.
     pub fn unlock(&mut self, key: &Key, lock: &Lock, in_memory: bool) {
         if in_memory {
             self.parts.memory.push(MemoryChange::Remove(key.clone(), lock.start_ts));
@@ -151,27 +158,27 @@ impl MvccTxn {
         self.parts.released.push(key.clone());
     }
 
-    /// Stores a value too long for the record that names it.
+    /// Writes a value that is too long to inline to the `default` CF.
     pub fn put_value(&mut self, key: &Key, start_ts: Timestamp, value: Bytes) {
         self.put(Cf::Default, key.at(start_ts), value);
     }
 
-    /// Removes such a value.
+    /// Deletes a long value from the `default` CF.
     pub fn delete_value(&mut self, key: &Key, start_ts: Timestamp) {
         self.delete(Cf::Default, key.at(start_ts));
     }
 
-    /// Stores a version or a rollback.
+    /// Writes a commit or rollback record.
     pub fn put_write(&mut self, key: &Key, commit_ts: Timestamp, write: &Write) {
         self.put(Cf::Write, key.at(commit_ts), write.to_bytes());
     }
 
-    /// Removes a version or a rollback.
+    /// Deletes a commit or rollback record.
     pub fn delete_write(&mut self, key: &Key, commit_ts: Timestamp) {
         self.delete(Cf::Write, key.at(commit_ts));
     }
 
-    /// Removes a record, and whatever older ones of its key a replica has.
+    /// Deletes a write record and all older records of its key that a replica still has.
     pub fn delete_writes_from(&mut self, key: &Key, commit_ts: Timestamp) {
         self.parts.modifies.push(Modify::DeleteVersions(key.at(commit_ts).into()));
     }

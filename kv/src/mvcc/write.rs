@@ -1,7 +1,8 @@
-//! Write records (CF `write`, key `mce(key) | !commit_ts`).
+//! Write records (`write` CF, key `mce(key) | !commit_ts`, where `mce` is the memcomparable encoding).
 //!
-//! Layout: type byte | start_ts (var u64) | tagged fields. Values up to [`super::SHORT_VALUE_LEN_MAX`] bytes are inside;
-//! longer ones lie in CF `default` at `mce(key) | !start_ts`. Source: TiKV's write format.
+//! Layout: type byte | `start_ts` (varint) | tagged fields. Values of up to `SHORT_VALUE_LEN_MAX` bytes are
+//! inlined; longer ones are stored in the `default` CF at `mce(key) | !start_ts`. Source: TiKV's write
+//! format.
 
 use bytes::Bytes;
 use rutile_proto::codec::{self, CodecError};
@@ -16,17 +17,17 @@ const TAG_OVERLAPPED_ROLLBACK: u8 = b'R';
 const TAG_GC_FENCE: u8 = b'F';
 /// The short value of a rollback that must not be collapsed.
 const PROTECTED_ROLLBACK: &[u8] = b"p";
-/// The short value of a Lock that the next of its kind replaces.
+/// The short value of a Lock record left by a shared lock. The next such record replaces it.
 const SHARED_MARK: &[u8] = b"s";
 
-/// What a committed (or rolled back) transaction did to a key.
+/// The effect of a committed or rolled-back transaction on a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WriteType {
     Put,
     Delete,
     /// The key was locked; its value did not change.
     Lock,
-    /// The transaction with this start_ts must never commit here.
+    /// The transaction with this `start_ts` must never commit this key.
     Rollback,
 }
 
@@ -50,7 +51,8 @@ impl WriteType {
         }
     }
 
-    /// What a lock becomes when it commits; `None` for a pessimistic lock, which just goes away.
+    /// Returns the write type that a lock commits as, or `None` for a pessimistic lock, which is simply
+    /// removed.
     #[must_use]
     pub fn from_lock(lock_type: LockType) -> Option<Self> {
         match lock_type {
@@ -61,7 +63,7 @@ impl WriteType {
         }
     }
 
-    /// The wire form.
+    /// Converts to the protobuf operation.
     #[must_use]
     pub fn to_op(self) -> Op {
         match self {
@@ -73,7 +75,7 @@ impl WriteType {
     }
 }
 
-/// Appends the stored form of a Put; `short_value`: unless the value lies in CF `default`.
+/// Appends an encoded Put record. `short_value` is `None` if the value is stored in the `default` CF.
 pub fn encode_put(out: &mut Vec<u8>, start_ts: Timestamp, short_value: Option<&[u8]>) {
     out.push(WriteType::Put.to_byte());
     encode_var_u64(out, start_ts.0);
@@ -89,53 +91,54 @@ pub fn encode_put(out: &mut Vec<u8>, start_ts: Timestamp, short_value: Option<&[
 pub struct Write {
     pub write_type: WriteType,
     pub start_ts: Timestamp,
-    /// The value of a Put, unless it lies in CF `default`; for a protected rollback or the mark of a shared lock a marker.
+    /// The inlined value of a Put, or a marker for a protected rollback or a shared lock.
     pub short_value: Option<Bytes>,
     /// A transaction whose start_ts equals this record's commit_ts was rolled back on this key.
     pub has_overlapped_rollback: bool,
 }
 
 impl Write {
-    /// A version without a rollback mark.
+    /// Creates a record without an overlapped rollback.
     #[must_use]
     pub fn new(write_type: WriteType, start_ts: Timestamp, short_value: Option<Bytes>) -> Self {
         Write { write_type, start_ts, short_value, has_overlapped_rollback: false }
     }
 
-    /// A rollback record; a protected one survives later rollbacks.
+    /// Creates a rollback record. A protected one is not collapsed by later rollbacks.
     #[must_use]
     pub fn new_rollback(start_ts: Timestamp, protected: bool) -> Self {
         let short_value = protected.then(|| Bytes::from_static(PROTECTED_ROLLBACK));
         Write::new(WriteType::Rollback, start_ts, short_value)
     }
 
-    /// Whether this is a rollback that must not be collapsed.
+    /// Returns whether this is a rollback that must not be collapsed.
     #[must_use]
     pub fn is_protected_rollback(&self) -> bool {
         self.write_type == WriteType::Rollback
             && self.short_value.as_deref().is_some_and(|v| v == PROTECTED_ROLLBACK)
     }
 
-    /// What a shared lock leaves: whoever began before and wants to change the key must begin again. Only the newest one is needed,
-    /// as it tells nothing of its transaction's fate.
+    /// Creates the record left by a committed shared lock. It causes a write conflict for older transactions
+    /// that modify the key. Only the newest one is needed, because it is never used to determine transaction
+    /// status.
     #[must_use]
     pub fn new_shared_mark(start_ts: Timestamp) -> Self {
         Write::new(WriteType::Lock, start_ts, Some(Bytes::from_static(SHARED_MARK)))
     }
 
-    /// Whether this is the mark of a shared lock.
+    /// Returns whether this record was left by a shared lock.
     #[must_use]
     pub fn is_shared_mark(&self) -> bool {
         self.write_type == WriteType::Lock && self.short_value.as_deref().is_some_and(|v| v == SHARED_MARK)
     }
 
-    /// Whether the record gives the key a value or takes it away.
+    /// Returns whether the record is a Put or a Delete.
     #[must_use]
     pub fn is_data(&self) -> bool {
         matches!(self.write_type, WriteType::Put | WriteType::Delete)
     }
 
-    /// The stored form.
+    /// Encodes the record for storage.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(16 + self.short_value.as_ref().map_or(0, Bytes::len));
@@ -163,7 +166,11 @@ pub struct WriteRef<'a> {
 }
 
 impl<'a> WriteRef<'a> {
-    /// Reads the stored form.
+    /// Decodes a stored record.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the record is truncated or has an unknown type.
     pub fn parse(mut input: &'a [u8]) -> Result<Self, CodecError> {
         let input = &mut input;
         let write_type = WriteType::from_byte(decode_u8(input)?).ok_or(CodecError::InvalidPadding)?;
@@ -179,14 +186,14 @@ impl<'a> WriteRef<'a> {
                 TAG_GC_FENCE => {
                     codec::decode_u64(input)?;
                 }
-                // Hints of newer versions of the format come last.
+                // Optional fields from newer format versions come last and can be ignored.
                 _ => break,
             }
         }
         Ok(write)
     }
 
-    /// A copy that owns its value.
+    /// Returns a copy that owns its value.
     #[must_use]
     pub fn to_owned(&self) -> Write {
         Write {

@@ -1,4 +1,4 @@
-//! The placement driver over gRPC.
+//! gRPC client for PD, with leader discovery and retries.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,20 +19,20 @@ use tonic::transport::Channel;
 
 use super::{Error, PdClient, Result};
 
-/// Within it a member says who leads.
+/// Timeout for asking a member for the current leader.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 const ATTEMPTS_MAX: usize = 20;
 const BACKOFF: Duration = Duration::from_millis(200);
 
-/// Finds the leader among some endpoints and follows it.
+/// PD client that discovers the leader among a set of endpoints and follows leader changes.
 pub struct GrpcPdClient {
     endpoints: Mutex<Vec<String>>,
     leader: Arc<Mutex<Option<(ClusterId, Stub<Channel>)>>>,
 }
 
 impl GrpcPdClient {
-    /// For endpoints like `host:port` or `http://host:port`.
+    /// Creates a client for endpoints of the form `host:port` or `http://host:port`.
     #[must_use]
     pub fn new(endpoints: Vec<String>) -> Self {
         let endpoints = endpoints.iter().map(|address| rutile_net::url(address)).collect();
@@ -41,7 +41,7 @@ impl GrpcPdClient {
 
     async fn dial(url: &str) -> Result<Stub<Channel>> {
         let endpoint = rutile_net::endpoint(url).map_err(|e| Error::Refused(format!("{url}: {e}")))?;
-        // A stream of heartbeats to a member that is gone is given up soon.
+        // Keepalives make a heartbeat stream to a dead member fail quickly.
         let endpoint = endpoint
             .connect_timeout(PROBE_TIMEOUT)
             .http2_keep_alive_interval(Duration::from_secs(2))
@@ -51,14 +51,14 @@ impl GrpcPdClient {
         Ok(Stub::new(channel).max_decoding_message_size(64 << 20))
     }
 
-    /// A connection to the leader; looked for when there is none.
+    /// Returns a connection to the leader, discovering it if none is cached.
     async fn leader(&self) -> Result<(ClusterId, Stub<Channel>)> {
         if let Some(leader) = self.leader.lock().clone() {
             return Ok(leader);
         }
         let endpoints = self.endpoints.lock().clone();
         let mut last = Error::Unavailable("no endpoint given".to_owned());
-        // All are asked at once: one that does not answer costs nothing.
+        // Probe all endpoints concurrently, so that an unresponsive one causes no delay.
         let mut answers: FuturesUnordered<_> = endpoints.iter().map(|e| Self::members_of(e)).collect();
         while let Some(answer) = answers.next().await {
             let (members, _) = match answer {
@@ -87,10 +87,10 @@ impl GrpcPdClient {
             Ok((members.into_inner(), stub))
         };
         let answer = tokio::time::timeout(PROBE_TIMEOUT, asked).await;
-        answer.unwrap_or_else(|_| Err(Error::Unavailable(format!("{url} does not answer"))))
+        answer.unwrap_or_else(|_| Err(Error::Unavailable(format!("{url} is not responding"))))
     }
 
-    /// A connection to the member that is named as the leader, if it says so itself.
+    /// Connects to the member that is reported as leader, and verifies that it agrees.
     async fn leader_of(members: pdpb::GetMembersResponse) -> Result<(ClusterId, Stub<Channel>)> {
         let no_leader = || Error::Unavailable("the placement driver has no leader".to_owned());
         let url = members.leader.and_then(|m| m.client_urls.into_iter().next()).ok_or_else(no_leader)?;
@@ -101,7 +101,7 @@ impl GrpcPdClient {
         if leads { Ok((cluster_id, stub)) } else { Err(no_leader()) }
     }
 
-    /// Adds members that were not known; those that were given stay.
+    /// Adds newly discovered members. Configured endpoints are never removed.
     fn learn_endpoints(&self, members: &pdpb::GetMembersResponse) {
         let mut endpoints = self.endpoints.lock();
         for url in members.members.iter().flat_map(|member| &member.client_urls) {
@@ -115,7 +115,7 @@ impl GrpcPdClient {
         *self.leader.lock() = None;
     }
 
-    /// Calls the leader, looking for it again a few times when it does not answer.
+    /// Calls the leader. If it is unavailable, rediscovers the leader and retries a limited number of times.
     async fn call<T, F>(&self, mut rpc: impl FnMut(Stub<Channel>, pdpb::RequestHeader) -> F) -> Result<T>
     where
         F: Future<Output = std::result::Result<tonic::Response<T>, tonic::Status>>,
@@ -128,7 +128,7 @@ impl GrpcPdClient {
                     match tokio::time::timeout(CALL_TIMEOUT, rpc(stub, header(cluster_id))).await {
                         Ok(Ok(response)) => return Ok(response.into_inner()),
                         Ok(Err(status)) => unavailable(status),
-                        Err(_) => Error::Unavailable("no answer in time".to_owned()),
+                        Err(_) => Error::Unavailable("request timed out".to_owned()),
                     }
                 }
                 Err(e) => e,
@@ -310,10 +310,10 @@ impl PdClient for GrpcPdClient {
             request.header = Some(header(cluster_id));
             request
         });
-        // PD sends the headers of a stream with its first answer: heartbeats must not wait for them.
+        // PD sends the stream's headers with its first response, so heartbeats must not wait for them.
         let opening = async move { stub.region_heartbeat(requests).await };
         let answers = opening.map_ok(tonic::Response::into_inner).try_flatten_stream();
-        // When the stream ends, the next one goes to the leader of then.
+        // When the stream ends, reset the leader so that the next stream rediscovers it.
         let (failed, ended) = (Arc::clone(&self.leader), Arc::clone(&self.leader));
         let forget = move |status| {
             *failed.lock() = None;

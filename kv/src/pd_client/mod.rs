@@ -1,4 +1,4 @@
-//! What a store needs of the placement driver.
+//! The store's client interface to the placement driver (PD).
 
 mod grpc;
 
@@ -10,73 +10,138 @@ use tokio::sync::mpsc;
 
 pub use grpc::GrpcPdClient;
 
-/// Result of a call to the placement driver.
+/// Result of a PD request.
 pub type Result<T> = std::result::Result<T, Error>;
 
-/// Why the placement driver did not answer as wished.
+/// An error from a PD request.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum Error {
-    /// No member answered; try again later.
+    /// No PD member responded. The request can be retried.
     #[error("placement driver unavailable: {0}")]
     Unavailable(String),
-    /// The cluster has a first store and region already.
-    #[error("the cluster is bootstrapped already")]
+    /// The cluster already has its first store and region.
+    #[error("the cluster is already bootstrapped")]
     AlreadyBootstrapped,
-    /// The placement driver belongs to another cluster.
+    /// PD belongs to a different cluster.
     #[error("placement driver of cluster {actual}, this store is of cluster {expected}")]
     ClusterMismatch {
-        /// Of the store.
+        /// The store's cluster ID.
         expected: u64,
-        /// Of the placement driver.
+        /// PD's cluster ID.
         actual: u64,
     },
-    /// It answered with an error.
+    /// PD returned an error.
     #[error("placement driver: {0}")]
     Refused(String),
 }
 
-/// The placement driver as a store sees it: over gRPC, or in the same process.
+/// The PD operations that a store uses, over gRPC or in process.
 #[async_trait]
 pub trait PdClient: Send + Sync + 'static {
-    /// Of the cluster it drives.
+    /// Returns the cluster ID.
+    ///
+    /// # Errors
+    ///
+    /// Fails if PD is unavailable.
     async fn cluster_id(&self) -> Result<ClusterId>;
-    /// Whether there is a first store and region.
+    /// Returns whether the cluster has its first store and region.
+    ///
+    /// # Errors
+    ///
+    /// Fails if PD is unavailable or rejects the request.
     async fn is_bootstrapped(&self) -> Result<bool>;
-    /// Offers the first store and region; [`Error::AlreadyBootstrapped`] when another was faster.
+    /// Bootstraps the cluster with its first store and region.
+    ///
+    /// # Errors
+    ///
+    /// Fails with [`Error::AlreadyBootstrapped`] if another store bootstrapped first, or if PD is
+    /// unavailable.
     async fn bootstrap(&self, store: metapb::Store, region: metapb::Region) -> Result<()>;
-    /// The first of `count` consecutive new ids.
+    /// Allocates `count` consecutive IDs and returns the first.
+    ///
+    /// # Errors
+    ///
+    /// Fails if PD is unavailable or rejects the request.
     async fn alloc_ids(&self, count: u32) -> Result<u64>;
     /// Registers or updates a store.
+    ///
+    /// # Errors
+    ///
+    /// Fails if PD is unavailable or rejects the store.
     async fn put_store(&self, store: metapb::Store) -> Result<()>;
-    /// A store by its id.
+    /// Returns the store with the given ID.
+    ///
+    /// # Errors
+    ///
+    /// Fails if PD is unavailable or does not know the store.
     async fn get_store(&self, store_id: StoreId) -> Result<metapb::Store>;
-    /// All stores that are not tombstones.
+    /// Returns all stores that are not tombstones.
+    ///
+    /// # Errors
+    ///
+    /// Fails if PD is unavailable or rejects the request.
     async fn get_all_stores(&self) -> Result<Vec<metapb::Store>>;
-    /// The region that holds a key (PD form), and its leader when known.
+    /// Returns the region that contains an encoded key, and its leader if known.
+    ///
+    /// # Errors
+    ///
+    /// Fails if PD is unavailable or rejects the request.
     async fn get_region(&self, key: &[u8]) -> Result<Option<(metapb::Region, Option<metapb::Peer>)>>;
-    /// A region by its id, and its leader when known.
+    /// Returns the region with the given ID, and its leader if known.
+    ///
+    /// # Errors
+    ///
+    /// Fails if PD is unavailable or rejects the request.
     async fn get_region_by_id(
         &self,
         region_id: RegionId,
     ) -> Result<Option<(metapb::Region, Option<metapb::Peer>)>>;
-    /// `count` fresh timestamps; returns the largest of them.
+    /// Allocates `count` timestamps and returns the largest.
+    ///
+    /// # Errors
+    ///
+    /// Fails if PD is unavailable or rejects the request.
     async fn timestamps(&self, count: u32) -> Result<Timestamp>;
-    /// Tells how a store is.
+    /// Reports store statistics.
+    ///
+    /// # Errors
+    ///
+    /// Fails if PD is unavailable or rejects the request.
     async fn store_heartbeat(&self, stats: pdpb::StoreStats) -> Result<()>;
-    /// Sends region heartbeats until the receiver ends, and yields what the placement driver wants done.
-    /// The header of the requests is filled in by the client.
+    /// Sends region heartbeats until the channel closes, and yields PD's scheduling commands. The client
+    /// fills in the request headers.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the stream cannot be opened.
     async fn region_heartbeats(
         &self,
         heartbeats: mpsc::Receiver<pdpb::RegionHeartbeatRequest>,
     ) -> Result<BoxStream<'static, Result<pdpb::RegionHeartbeatResponse>>>;
-    /// Ids for `count` new regions that will be split off `region`.
+    /// Allocates IDs for `count` new regions to be split off `region`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if PD is unavailable or rejects the split.
     async fn ask_batch_split(&self, region: metapb::Region, count: u32) -> Result<Vec<pdpb::SplitId>>;
-    /// Tells of a finished split; regions in key order.
+    /// Reports a completed split. `regions` is in key order.
+    ///
+    /// # Errors
+    ///
+    /// Fails if PD is unavailable or rejects the request.
     async fn report_batch_split(&self, regions: Vec<metapb::Region>) -> Result<()>;
-    /// Versions needed only by reads before it may be removed.
+    /// Returns the GC safe point. Versions needed only by earlier reads may be removed.
+    ///
+    /// # Errors
+    ///
+    /// Fails if PD is unavailable or rejects the request.
     async fn gc_safe_point(&self) -> Result<Timestamp>;
 
-    /// One fresh timestamp.
+    /// Allocates one timestamp.
+    ///
+    /// # Errors
+    ///
+    /// Fails if PD is unavailable or rejects the request.
     async fn timestamp(&self) -> Result<Timestamp> {
         self.timestamps(1).await
     }

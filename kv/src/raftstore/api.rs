@@ -1,4 +1,4 @@
-//! What the layers above see of replication.
+//! The interface that the replication layer offers to upper layers.
 
 use std::sync::Arc;
 
@@ -11,43 +11,46 @@ use super::RegionSnapshot;
 use super::region::snapshot::Flow;
 use crate::engine::Cf;
 
-/// A result, or the region error that the client gets.
+/// A result, or the region error to return to the client.
 pub type RegionResult<T> = Result<T, errorpb::Error>;
 
-/// Called once a write is applied, or will never be, or may or may not be (`undetermined_result`).
+/// Called when a write has been applied, has failed, or has an unknown outcome (`undetermined_result`).
 pub type WriteCallback = Box<dyn FnOnce(RegionResult<()>) + Send>;
 
-/// One change to a region. Keys are in PD form: storage order, without the data prefix.
+/// One change to a region. Keys are encoded (in storage order) and have no data prefix.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Modify {
     /// Sets a key.
     Put(Cf, Bytes, Bytes),
     /// Removes a key.
     Delete(Cf, Bytes),
-    /// Removes the keys of `[start, end)`; the range must lie in the region, an empty end is the region's end.
+    /// Removes the keys in `[start, end)`. The range must lie within the region; an empty end means the
+    /// region's end.
     DeleteRange(Cf, Bytes, Bytes),
-    /// Removes a record of the write family with all older ones of its key, of which each replica may have other ones left.
+    /// Removes a record from the `write` CF together with all older records of its key, which may differ
+    /// between replicas.
     DeleteVersions(Bytes),
 }
 
-/// Changes to one region that become visible together.
+/// Changes to one region that become visible atomically.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WriteData {
-    /// In order; a later change of a key wins.
+    /// Applied in order; a later change to the same key wins.
     pub modifies: Vec<Modify>,
-    /// Also when there is little room on the disk: it frees some, or ends what has begun.
+    /// Allowed even when the disk is almost full, because the write frees space or finishes an existing
+    /// transaction.
     pub urgent: bool,
 }
 
 impl WriteData {
-    /// From its changes.
+    /// Creates a write. It is allowed on a full disk if it contains no puts.
     #[must_use]
     pub fn new(modifies: Vec<Modify>) -> Self {
         let urgent = !modifies.iter().any(|m| matches!(m, Modify::Put(..)));
         Self { modifies, urgent }
     }
 
-    /// Bytes of keys and values.
+    /// Returns the total size of the keys and values.
     #[must_use]
     pub fn size_bytes(&self) -> usize {
         let size = |m: &Modify| match m {
@@ -59,51 +62,50 @@ impl WriteData {
     }
 }
 
-/// Something that happened to a peer of this store.
+/// A state change of a peer on this store.
 #[derive(Clone, Debug)]
 pub enum RegionEvent {
-    /// It leads since `term`. Told before it serves any read or write of this term.
+    /// The peer became leader in `term`. Delivered before it serves any read or write in that term.
     BecameLeader {
-        /// As of now.
+        /// The current region metadata.
         region: Arc<metapb::Region>,
-        /// Of the leadership.
+        /// The leader's term.
         term: u64,
     },
-    /// It no longer leads. Told when it has stopped to serve.
+    /// The peer is no longer leader. Delivered after it has stopped serving.
     LostLeader {
-        /// As of now.
+        /// The current region metadata.
         region: Arc<metapb::Region>,
         /// The new term.
         term: u64,
     },
-    /// A split took effect; told before any of the regions serves at its new epoch. In key order, with the region that was split
-    /// among them.
+    /// A split was applied. Delivered before any of the resulting regions serves requests at its new epoch.
     Split {
-        /// The id that was split.
+        /// ID of the region that was split.
         region_id: RegionId,
-        /// All resulting regions.
+        /// All resulting regions in key order, including the original one.
         regions: Vec<Arc<metapb::Region>>,
-        /// Of the leadership under which this store serves the region that was split, if it does.
+        /// The leader's term, if this store leads the region that was split.
         term: Option<u64>,
     },
-    /// The members changed.
+    /// The region's membership changed.
     MembersChanged {
-        /// As of now.
+        /// The current region metadata.
         region: Arc<metapb::Region>,
     },
-    /// The peer is gone from this store.
+    /// The peer was removed from this store.
     Destroyed {
-        /// Its last state.
+        /// The last region metadata.
         region: Arc<metapb::Region>,
     },
 }
 
-/// Told of events on the store's threads: must be quick and must not wait.
+/// Observer of region events. Called on the store's threads, so it must be fast and must not block.
 pub trait RegionObserver: Send + Sync {
     /// Called for every event, in order for each region.
     fn on_region_event(&self, event: &RegionEvent);
 
-    /// What is to be done before the lead of a region is handed over.
+    /// Returns work that should complete before the region's leadership is transferred.
     fn before_hand_over(
         &self,
         _region: &kvrpcpb::Context,
@@ -112,104 +114,143 @@ pub trait RegionObserver: Send + Sync {
     }
 }
 
-/// Told by an apply thread what happens to the locks of one region: after it is visible, before anybody hears that it is applied.
+/// Observer of the lock changes in one region. An apply thread calls it after the changes are visible and
+/// before they are reported as applied.
 pub trait LockWatch: Send + Sync {
-    /// What is kept of a stored lock; `None` if it is of no interest.
+    /// Extracts the timestamp to track from a stored lock, or `None` if the lock is irrelevant.
     fn digest(&self, lock: &[u8]) -> Option<Timestamp>;
-    /// Locks that were put (with their digest) or are gone, in order. Keys are in PD form.
+    /// Reports locks that were written (with their tracked timestamp) or removed, in order. Keys are encoded.
     fn on_changes(&self, changes: &mut Vec<(Box<[u8]>, Option<Timestamp>)>);
-    /// Changes were missed.
+    /// Reports that changes were missed.
     fn on_lost(&self);
 }
 
-/// Told by an apply thread what happens to the records of one region.
+/// Observer of the record changes in one region, called by an apply thread.
 pub trait RecordWatch: Send + Sync {
-    /// A record is put, or removed (without a value): from now on readers may see that. The key is in PD form.
+    /// Announces a put, or a delete if `value` is `None`. Readers may see the change from now on. The key is
+    /// encoded.
     fn on_change(&self, cf: Cf, key: &[u8], value: Option<&[u8]>);
-    /// All that was told can be seen, and nobody has heard that it is applied.
+    /// Reports that all announced changes are visible. Called before they are reported as applied.
     fn on_visible(&self);
-    /// Something has changed or will, of which it is not told.
+    /// Reports that data has changed, or will change, without individual notifications.
     fn on_lost(&self);
 }
 
-/// A peer of this store as all threads see it.
+/// A point-in-time view of a peer on this store, available to any thread.
 #[derive(Clone, Debug)]
 pub struct PeerState {
-    /// Its region.
+    /// The region metadata.
     pub region: Arc<metapb::Region>,
-    /// Raft's.
+    /// The current Raft term.
     pub term: u64,
-    /// Whether it leads, as far as it knows.
+    /// Whether the peer believes that it is the leader.
     pub is_leader: bool,
-    /// The leader as far as it knows.
+    /// The leader, if known.
     pub leader: Option<metapb::Peer>,
-    /// No other peer can lead, and everything from before its term is applied.
+    /// Whether the leader lease is valid and all entries from earlier terms are applied.
     pub has_lease: bool,
-    /// Everything up to here is visible.
+    /// All entries up to this index are visible.
     pub applied_index: u64,
-    /// Of the entry at the applied index.
+    /// Term of the entry at the applied index.
     pub applied_term: u64,
-    /// Waits to be merged into another region: serves nothing.
+    /// Whether the region is waiting to be merged into another and therefore serves no requests.
     pub merging: bool,
 }
 
-/// Replication as the layers above see it.
+/// Replicated key-value storage, as used by upper layers. Counterpart of TiKV's `RaftKv`.
 #[async_trait]
 pub trait RaftKv: Send + Sync + 'static {
-    /// A consistent snapshot of the region after checking epoch, leadership and lease, at once and on the caller's thread.
-    /// `None`: the lease is in doubt, use [`RaftKv::snapshot`].
+    /// Takes a consistent snapshot of the region on the caller's thread, after checking the epoch, leadership
+    /// and lease. Returns `None` if the lease is not valid; use [`RaftKv::snapshot`] in that case.
     fn try_snapshot(&self, ctx: &kvrpcpb::Context) -> Option<RegionResult<RegionSnapshot>>;
 
-    /// As [`RaftKv::try_snapshot`], confirming the leadership with a quorum when in doubt.
-    /// Also serves replica reads on followers.
+    /// Takes a consistent snapshot like [`RaftKv::try_snapshot`], falling back to a read index request
+    /// without a valid lease. Also serves follower reads.
+    ///
+    /// # Errors
+    ///
+    /// Returns a region error if the request is misrouted or stale, or if leadership cannot be confirmed.
     async fn snapshot(&self, ctx: &kvrpcpb::Context) -> RegionResult<RegionSnapshot>;
 
-    /// Replicates the changes; returns once they are on a quorum's disks and applied here. Dropping the future does not undo
-    /// the write.
+    /// Replicates the changes and returns once they are persisted on a quorum and applied locally.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future does not undo the write.
+    ///
+    /// # Errors
+    ///
+    /// Returns a region error if the request is misrouted, stale or too large, the disk is full, or the
+    /// outcome is undetermined.
     async fn write(&self, ctx: &kvrpcpb::Context, data: WriteData) -> RegionResult<()>;
 
-    /// As [`RaftKv::write`], with a callback on a store thread (which must be quick) instead of a future.
-    /// A full queue answers `server_is_busy`.
+    /// Like [`RaftKv::write`], but invokes a callback, which must be fast, on a store thread. The callback
+    /// receives `server_is_busy` if the proposal queue is full.
     fn write_with(&self, ctx: &kvrpcpb::Context, data: WriteData, callback: WriteCallback);
 
-    /// Splits a region at keys in PD form (valid bounds as of kvproto-facts §3.1; those that are no cut are ignored).
-    /// Returns all resulting regions in key order.
+    /// Splits a region at the given encoded keys, which must be valid region boundaries. Keys that are not
+    /// strictly inside the region are ignored. Returns all resulting regions in key order.
+    ///
+    /// # Errors
+    ///
+    /// Returns a region error if this peer is not the leader, the epoch is stale or PD cannot allocate IDs.
     async fn split(&self, ctx: &kvrpcpb::Context, keys: Vec<Bytes>) -> RegionResult<Vec<metapb::Region>>;
 
-    /// Checks what can be checked before any work is done: region, store, peer, leader, term, epoch. Returns the region and the term.
+    /// Validates the request's region, store, peer, leader, term and epoch before any work is done. Returns
+    /// the region and the term.
+    ///
+    /// # Errors
+    ///
+    /// Returns the region error of the first check that fails.
     fn check(&self, ctx: &kvrpcpb::Context) -> RegionResult<(Arc<metapb::Region>, u64)>;
 
-    /// A peer of this store as it is now; nobody is asked or woken.
+    /// Returns the current status of a local peer without contacting or waking it.
     fn peer_state(&self, region_id: RegionId) -> Option<PeerState>;
 
-    /// Returns once this store's peer of a region has applied an index.
+    /// Waits until the local peer of a region has applied `index`.
+    ///
+    /// # Errors
+    ///
+    /// Returns `region_not_found` if the peer does not exist or is destroyed while waiting.
     async fn await_applied(&self, region_id: RegionId, index: u64) -> RegionResult<()>;
 
-    /// A snapshot of what the peer has applied, whether it leads or not. The caller knows why that is enough.
+    /// Takes a snapshot of the peer's applied state without confirming leadership. The caller must ensure
+    /// that it is recent enough.
+    ///
+    /// # Errors
+    ///
+    /// Returns a region error if the request is misrouted or stale.
     fn local_snapshot(&self, ctx: &kvrpcpb::Context) -> RegionResult<RegionSnapshot>;
 
-    /// Tells a watch (or nobody) of all changes of locks in a region from now on, in place of an earlier one. `false`: no such region.
+    /// Sets or clears the lock observer of a region. Returns false if the region does not exist.
     fn watch_locks(&self, region_id: RegionId, watch: Option<Arc<dyn LockWatch>>) -> bool;
 
-    /// Tells a watch of all changes of records in a region from now on, in place of an earlier one. One that was not told before
-    /// hears that it missed some. `false`: no such region.
+    /// Sets the record observer of a region. A newly registered observer is notified that it missed changes.
+    /// Returns false if the region does not exist.
     fn watch_records(&self, region_id: RegionId, watch: Arc<dyn RecordWatch>) -> bool;
 
-    /// Whether what a watch knows may answer a read of the leader now: the lease holds, and it is the one that is told. Gives what counts reads.
+    /// Checks whether a leader read may be served from the observer's cache: the lease must be valid and the
+    /// observer must be the registered one. If so, returns the region's read counter.
     fn serves_from(&self, ctx: &kvrpcpb::Context, watch: &dyn RecordWatch) -> Option<Arc<Flow>>;
 
-    /// The region of this store that holds a key in PD form.
+    /// Returns the local region that contains an encoded key.
     fn region_of_key(&self, key: &[u8]) -> Option<Arc<metapb::Region>>;
 
-    /// All regions of this store, in key order; with whether this store leads them.
+    /// Returns all local regions in key order, each with whether this store leads it.
     fn regions(&self) -> Vec<(Arc<metapb::Region>, bool)>;
 
-    /// Physically removes a range (PD form, empty end is the end of all data) of this store, without raft.
+    /// Physically deletes a range of encoded keys on this store, bypassing Raft. An empty end means the end
+    /// of all data.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the engine cannot delete the range.
     fn unsafe_destroy_range(&self, start: &[u8], end: &[u8]) -> Result<(), crate::engine::Error>;
 
-    /// Tells an observer of all events from now on; of leaderships that began earlier at once.
+    /// Registers an observer for all future events. It immediately receives `BecameLeader` for each region
+    /// that this store already leads.
     fn observe(&self, observer: Arc<dyn RegionObserver>);
 
-    /// The id of this store.
+    /// Returns the ID of this store.
     fn store_id(&self) -> StoreId;
 }

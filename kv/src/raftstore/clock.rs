@@ -1,8 +1,8 @@
-//! The clock of a store: time since some moment before its start. Passed in, so that a simulation can have its own.
+//! The store's monotonic clock. It is injected so that the simulator can control time.
 
 use std::time::{Duration, Instant};
 
-/// A clock that never goes backward. Cheap to clone.
+/// A monotonic clock. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct Clock(Source);
 
@@ -15,18 +15,18 @@ enum Source {
 }
 
 impl Clock {
-    /// The machine's.
+    /// Returns a clock backed by the system's monotonic time.
     pub(crate) fn system() -> Self {
         Clock(Source::System(Instant::now()))
     }
 
-    /// One that shows the nanoseconds that somebody else sets.
+    /// Returns a clock that reads a caller-controlled nanosecond counter.
     #[cfg(test)]
     pub(crate) fn manual(nanos: std::sync::Arc<std::sync::atomic::AtomicU64>) -> Self {
         Clock(Source::Manual(nanos))
     }
 
-    /// Time since the clock began.
+    /// Returns the time since the clock was created.
     pub(crate) fn now(&self) -> Duration {
         match &self.0 {
             Source::System(start) => start.elapsed(),

@@ -1,8 +1,8 @@
-//! What a raft log entry says.
+//! Encoding of Raft log entries.
 //!
-//! Shape: kind (1 B) · epoch version (varint) · body. A write's body is a list of changes, each
-//! `op << 4 | cf` (1 B) · length (varint) · bytes · length (varint) · bytes. A split's body is a protobuf message.
-//! An empty entry is the one a new leader appends.
+//! Layout: kind (1 byte) | epoch version (varint) | body. The body of a write is a list of changes, each
+//! encoded as `op << 4 | cf` (1 byte) | length (varint) | bytes | length (varint) | bytes. The body of a
+//! split is a protobuf message. An empty entry is the no-op that a new leader appends.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -25,14 +25,14 @@ pub(crate) const KIND_COMPUTE_HASH: u8 = 6;
 const KIND_VERIFY_HASH: u8 = 7;
 /// First byte of an [`IngestCommand`].
 pub(crate) const KIND_INGEST: u8 = 8;
-/// First byte of a write whose effect depends on what the engine has.
+/// First byte of a GC write, whose effect depends on the engine's contents.
 pub(crate) const KIND_COLLECT: u8 = 9;
 const OP_PUT: u8 = 1;
 const OP_DELETE: u8 = 2;
 const OP_DELETE_RANGE: u8 = 3;
 const OP_DELETE_VERSIONS: u8 = 4;
 
-/// A decoded entry; slices point into its data.
+/// A decoded entry. Slices borrow from the entry's data.
 #[derive(Debug, PartialEq)]
 pub(crate) enum Command<'a> {
     /// Nothing to do.
@@ -45,17 +45,18 @@ pub(crate) enum Command<'a> {
     PrepareMerge { version: u64, prepare: PrepareMergeCommand },
     /// Another region is merged into this one.
     CommitMerge { version: u64, commit: CommitMergeCommand },
-    /// The region is not merged after all.
+    /// The merge is aborted.
     RollbackMerge { version: u64 },
-    /// Every peer computes a checksum of its data here, without what compactions may drop for this safe point.
+    /// Every peer computes a checksum of its data at this index, excluding versions that compaction may drop
+    /// at this safe point.
     ComputeHash { safe_point: Timestamp },
-    /// The checksum that the leader's data had at an index.
+    /// The leader's checksum at `index`, which followers compare with their own.
     VerifyHash { index: u64, hash: u64 },
-    /// Every peer takes in table files that its store has.
+    /// Every peer ingests its store's copies of the SST files.
     Ingest { version: u64, ingest: IngestCommand },
 }
 
-/// One change; keys in PD form.
+/// One change of a write, borrowed from the entry. Keys are encoded.
 #[derive(Debug, PartialEq, Eq, Clone, Copy)]
 pub(crate) enum Change<'a> {
     Put(Cf, &'a [u8], &'a [u8]),
@@ -64,7 +65,7 @@ pub(crate) enum Change<'a> {
     DeleteVersions(&'a [u8]),
 }
 
-/// Cuts a region; the original keeps its id and the last piece.
+/// Splits a region. The original region keeps its ID and the last key range.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct SplitCommand {
     /// One per new region, in key order.
@@ -72,7 +73,7 @@ pub(crate) struct SplitCommand {
     pub(crate) pieces: Vec<SplitPiece>,
 }
 
-/// A new region: it ends at `end_key` and begins where the one before it ends.
+/// A new region that ends at `end_key` and starts where the previous one ends.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct SplitPiece {
     #[prost(bytes = "bytes", tag = "1")]
@@ -84,44 +85,44 @@ pub(crate) struct SplitPiece {
     pub(crate) peer_ids: Vec<u64>,
 }
 
-/// Ends a region's life of its own.
+/// Stops the source region from accepting writes so that it can be merged.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct PrepareMergeCommand {
-    /// Of the source.
+    /// The source's configuration version.
     #[prost(uint64, tag = "1")]
     pub(crate) conf_ver: u64,
-    /// Every peer of the source has its log up to here.
+    /// Every peer of the source has its log up to this index.
     #[prost(uint64, tag = "2")]
     pub(crate) min_index: u64,
-    /// As it must be when the merge is committed.
+    /// The target region, as it must be when the merge is committed.
     #[prost(message, optional, tag = "3")]
     pub(crate) target: Option<rutile_proto::metapb::Region>,
 }
 
-/// Takes a neighbour's range over.
+/// Merges an adjacent source region into the target.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct CommitMergeCommand {
-    /// Of the target.
+    /// The target's configuration version.
     #[prost(uint64, tag = "1")]
     pub(crate) conf_ver: u64,
-    /// Of the target.
+    /// The target's epoch version.
     #[prost(uint64, tag = "2")]
     pub(crate) version: u64,
-    /// As its prepare left it.
+    /// The source region after it applied `PrepareMerge`.
     #[prost(message, optional, tag = "3")]
     pub(crate) source: Option<rutile_proto::metapb::Region>,
-    /// Where the prepare is in the source's log.
+    /// Index of the `PrepareMerge` entry in the source's log.
     #[prost(uint64, tag = "4")]
     pub(crate) commit: u64,
-    /// The source's log up to there, from where all its peers have it (encoded raft entries); less where it was cut off.
+    /// The source's encoded Raft entries after `min_index` up to `commit`, or fewer if the log was truncated.
     #[prost(bytes = "bytes", repeated, tag = "5")]
     pub(crate) entries: Vec<Bytes>,
-    /// All peers of the source have its log up to here.
+    /// Every peer of the source has its log up to this index.
     #[prost(uint64, tag = "6")]
     pub(crate) min_index: u64,
 }
 
-/// The context of a conf change entry: who is meant by the ids in it. Holds at one epoch only.
+/// Context of a configuration change entry: the peers that its IDs refer to. Valid at one epoch only.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct MembersCommand {
     #[prost(uint64, tag = "1")]
@@ -133,7 +134,7 @@ pub(crate) struct MembersCommand {
     pub(crate) peers: Vec<rutile_proto::metapb::Peer>,
 }
 
-/// An entry that this module did not write: the log is corrupt.
+/// A log entry cannot be decoded, which means that the log is corrupt.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("malformed raft log entry")]
 pub(crate) struct Malformed;
@@ -171,7 +172,7 @@ fn take_bytes<'a>(input: &mut &'a [u8]) -> Result<&'a [u8], Malformed> {
     Ok(bytes)
 }
 
-/// The entry for some changes, proposed at an epoch version.
+/// Encodes a write proposed at the given epoch version.
 pub(crate) fn encode_write(version: u64, data: &WriteData) -> Vec<u8> {
     let mut out = Vec::with_capacity(12 + data.size_bytes() + 7 * data.modifies.len());
     out.push(KIND_WRITE);
@@ -202,7 +203,7 @@ pub(crate) fn encode_write(version: u64, data: &WriteData) -> Vec<u8> {
     out
 }
 
-/// The entry for a split, proposed at an epoch version.
+/// Encodes a split proposed at the given epoch version.
 pub(crate) fn encode_split(version: u64, split: &SplitCommand) -> Vec<u8> {
     let mut out = vec![KIND_SPLIT];
     put_varint(&mut out, version);
@@ -210,36 +211,36 @@ pub(crate) fn encode_split(version: u64, split: &SplitCommand) -> Vec<u8> {
     out
 }
 
-/// The entry for the begin of a merge, proposed at an epoch version of the source.
+/// Encodes a `PrepareMerge` proposed at the given epoch version of the source.
 pub(crate) fn encode_prepare_merge(version: u64, prepare: &PrepareMergeCommand) -> Vec<u8> {
     encode_message(KIND_PREPARE_MERGE, version, prepare)
 }
 
-/// The entry for the end of a merge, proposed at an epoch version of the target.
+/// Encodes a `CommitMerge` proposed at the target's epoch version.
 pub(crate) fn encode_commit_merge(commit: &CommitMergeCommand) -> Vec<u8> {
     encode_message(KIND_COMMIT_MERGE, commit.version, commit)
 }
 
-/// The entry that calls a merge off, proposed at an epoch version of the source.
+/// Encodes a `RollbackMerge` proposed at the given epoch version of the source.
 pub(crate) fn encode_rollback_merge(version: u64) -> Vec<u8> {
     let mut out = vec![KIND_ROLLBACK_MERGE];
     put_varint(&mut out, version);
     out
 }
 
-/// The entry that takes table files in, proposed at an epoch version.
+/// Encodes an SST ingestion proposed at the given epoch version.
 pub(crate) fn encode_ingest(version: u64, ingest: &IngestCommand) -> Vec<u8> {
     encode_message(KIND_INGEST, version, ingest)
 }
 
-/// The entry at which every peer computes a checksum of its data.
+/// Encodes the entry at which every peer computes a checksum of its data.
 pub(crate) fn encode_compute_hash(safe_point: Timestamp) -> Vec<u8> {
     let mut out = vec![KIND_COMPUTE_HASH];
     put_varint(&mut out, safe_point.0);
     out
 }
 
-/// The entry with the checksum that the leader's data had at an index.
+/// Encodes the entry that carries the leader's checksum at `index`.
 pub(crate) fn encode_verify_hash(index: u64, hash: u64) -> Vec<u8> {
     let mut out = vec![KIND_VERIFY_HASH];
     put_varint(&mut out, index);
@@ -254,7 +255,7 @@ fn encode_message(kind: u8, version: u64, message: &impl prost::Message) -> Vec<
     out
 }
 
-/// What an entry says.
+/// Decodes the data of a log entry.
 pub(crate) fn decode(data: &[u8]) -> Result<Command<'_>, Malformed> {
     let Some((kind, mut rest)) = data.split_first() else { return Ok(Command::Noop) };
     let version = take_varint(&mut rest)?;
@@ -283,7 +284,7 @@ pub(crate) fn decode(data: &[u8]) -> Result<Command<'_>, Malformed> {
     }
 }
 
-/// The changes of a write, decoded one by one.
+/// Iterator that lazily decodes the changes of a write.
 #[derive(Debug, PartialEq, Clone)]
 pub(crate) struct Changes<'a> {
     rest: &'a [u8],

@@ -1,4 +1,5 @@
-//! What a store thread shares with its peers, and what leads from the outside to the store threads.
+//! State shared by a store's threads and peers, the Raft transport trait, and the router for incoming
+//! messages.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -23,21 +24,21 @@ use super::storage::snapshot::{self, SnapshotSource};
 use crate::config::RaftConfig;
 use crate::engine::{Cf, Engine, RaftLog, WeakEngine};
 
-/// Takes raft messages to other stores. May drop them; must not wait.
+/// Sends Raft messages to other stores. May drop messages, but must not block.
 pub trait Transport: Send + Sync {
-    /// Called once before any message is sent: where messages of other stores and news of sent ones go.
+    /// Called once before any message is sent. `router` receives incoming messages and delivery reports.
     fn start(&self, _router: RaftRouter) {}
     /// Sends a message to the store of `message.to_peer`.
     fn send(&self, message: RaftMessage);
-    /// Sends a snapshot to the store of `message.to_peer`, and tells the router how that went.
+    /// Sends a snapshot to the store of `message.to_peer` and reports the outcome to the router.
     fn send_snapshot(&self, message: RaftMessage, source: SnapshotSource);
-    /// No more messages for now: what was sent may go out together.
+    /// Flushes buffered messages, so that they can be sent as a batch.
     fn flush(&self) {}
-    /// Nothing is sent any more; lets go of the router.
+    /// Stops sending and releases the router.
     fn stop(&self) {}
 }
 
-/// For a store without others.
+/// A transport that drops all messages, for a standalone store.
 pub struct NoTransport;
 
 impl Transport for NoTransport {
@@ -46,11 +47,11 @@ impl Transport for NoTransport {
     fn send_snapshot(&self, _message: RaftMessage, _source: SnapshotSource) {}
 }
 
-/// The way to the store threads for messages of other stores. Cheap to clone.
+/// Routes messages from other stores to the store threads. Cheap to clone.
 #[derive(Clone)]
 pub struct RaftRouter {
     stores: Vec<Sender<StoreMsg>>,
-    /// A router that is still around does not keep a stopped store's files.
+    /// Weak, so that a leftover router does not keep a stopped store's files open.
     engine: WeakEngine,
 }
 
@@ -63,29 +64,34 @@ impl RaftRouter {
         let _ = self.stores[(region_id.get() % self.stores.len() as u64) as usize].send(msg);
     }
 
-    /// A raft message of another store.
+    /// Delivers a Raft message from another store.
     pub fn step(&self, message: RaftMessage) {
         self.send(message.region_id(), StoreMsg::Raft(Box::new(message)));
     }
 
-    /// A message to a peer was lost.
+    /// Reports that a message to a peer was lost.
     pub fn unreachable(&self, region_id: RegionId, peer_id: PeerId) {
         self.send(region_id, StoreMsg::Unreachable { region_id, peer_id });
     }
 
-    /// The connection to a store is gone.
+    /// Reports that the connection to a store was lost.
     pub fn store_unreachable(&self, store_id: StoreId) {
         for store in &self.stores {
             let _ = store.send(StoreMsg::StoreUnreachable { store_id });
         }
     }
 
-    /// A snapshot has arrived at a peer, or not.
+    /// Reports whether a snapshot was delivered to a peer.
     pub fn snapshot_sent(&self, region_id: RegionId, peer_id: PeerId, arrived: bool) {
         self.send(region_id, StoreMsg::SnapshotSent { region_id, peer_id, arrived });
     }
 
-    /// Takes a snapshot's chunks, and gives the message to raft when they are complete and on disk. Blocks.
+    /// Receives the chunks of a snapshot, and passes the message to Raft once they are complete and
+    /// persisted. Blocks.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the store has stopped, or the snapshot is invalid or cannot be written.
     pub fn receive_snapshot(
         &self,
         message: RaftMessage,
@@ -112,22 +118,23 @@ pub(crate) struct StoreContext {
     pub(crate) pd: UnboundedSender<PdEvent>,
     pub(crate) observers: RwLock<Vec<Arc<dyn RegionObserver>>>,
     pub(crate) clock: Clock,
-    /// From which peers draw their election timeouts.
+    /// Seed for the peers' randomized election timeouts.
     pub(crate) seed: u64,
-    /// Raft's own, which says nothing; one for all peers.
+    /// Logger for raft-rs, shared by all peers. Discards all output.
     pub(crate) raft_logger: slog::Logger,
-    /// Bytes free on the disk.
+    /// Free disk space in bytes.
     pub(crate) disk_available: AtomicU64,
-    /// What waits for the apply threads.
+    /// Committed entries waiting for the apply threads.
     pub(crate) backlog: Backlog,
-    /// Table files taken in, until that is flushed.
+    /// Ingested SST files that are retained until the next flush.
     pub(crate) ingested: IngestedFiles,
-    /// When each store thread began the round that it is in, in nanoseconds of the clock; 0 between rounds.
+    /// Start time of each store thread's current round, in clock nanoseconds; 0 between rounds.
     pub(crate) rounds: Vec<AtomicU64>,
 }
 
 impl StoreContext {
-    /// Tells the observers, then publishes; an observer that registers meanwhile sees either the event or its outcome.
+    /// Notifies the observers, then publishes. An observer that registers concurrently sees either the event
+    /// or its outcome.
     pub(crate) fn tell_then(&self, event: &RegionEvent, publish: impl FnOnce()) {
         let observers = self.observers.read();
         for observer in observers.iter() {
@@ -144,14 +151,15 @@ impl StoreContext {
         &self.appliers[(region_id.get() % self.appliers.len() as u64) as usize]
     }
 
-    /// Whether there is room for a write; one that is urgent may use most of what is kept in reserve.
+    /// Returns whether the disk has space for a write. Writes that are allowed on a full disk may use most of
+    /// the reserve.
     pub(crate) fn has_room(&self, urgent: bool) -> bool {
         let reserve = self.config.disk_reserve.bytes();
         let needed = if urgent { reserve / 4 } else { reserve };
         self.disk_available.load(Ordering::Relaxed) >= needed
     }
 
-    /// What the engine says of a region; `None` when it knows nothing of it, or has failed.
+    /// Returns the persisted state of a region, or `None` if there is none or the engine has failed.
     pub(crate) fn state_of(&self, region_id: RegionId) -> Option<RegionLocalState> {
         match self.engine.get(Cf::Raft, &keys::region_state(region_id)) {
             Ok(state) => state.map(|state| RegionLocalState::decode(state).unwrap_or_default()),
@@ -166,7 +174,7 @@ impl StoreContext {
         let _ = self.pd.send(PdEvent::Heartbeat { region_id });
     }
 
-    /// This store's peer of a region.
+    /// Returns this store's peer in `region`.
     pub(crate) fn own_peer<'a>(&self, region: &'a metapb::Region) -> Option<&'a metapb::Peer> {
         region.peers.iter().find(|p| p.store_id() == self.store_id)
     }

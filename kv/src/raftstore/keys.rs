@@ -1,6 +1,6 @@
-//! Local records in the raft column family.
+//! Keys of the store-local records in the `raft` column family.
 //!
-//! Shape: `0x01 ‖ region_id (8 B, big endian) ‖ kind (1 B)` = 10 B; all records of a region are neighbours.
+//! Layout: `0x01` | region ID (8 bytes, big-endian) | kind (1 byte), so all records of a region are adjacent.
 
 use rutile_proto::ids::RegionId;
 
@@ -8,14 +8,14 @@ use rutile_proto::ids::RegionId;
 const LOCAL_PREFIX: u8 = 0x01;
 const APPLY_STATE: u8 = 0x01;
 const REGION_STATE: u8 = 0x02;
-/// Bounds of all local records of regions.
+/// Lower bound of all per-region records.
 pub(crate) const REGIONS_MIN: &[u8] = &[LOCAL_PREFIX];
-/// See [`REGIONS_MIN`].
+/// Upper bound of all per-region records.
 pub(crate) const REGIONS_MAX: &[u8] = &[LOCAL_PREFIX + 1];
 
-/// There since the store's identity was given; says that the table files belong to some raft logs.
+/// Key of the store's identity, which ties the engine's data to its Raft logs.
 pub(crate) const STORE_MARK: &[u8] = &[LOCAL_PREFIX - 1, 0x01];
-/// The id of the first region of a cluster, on the store that made it.
+/// Key of the ID of the cluster's first region, on the store that created it.
 pub(crate) const FIRST_REGION: &[u8] = &[LOCAL_PREFIX - 1, 0x02];
 
 fn local_key(region_id: RegionId, kind: u8) -> [u8; 10] {
@@ -25,17 +25,17 @@ fn local_key(region_id: RegionId, kind: u8) -> [u8; 10] {
     key
 }
 
-/// Where a region's `RaftApplyState` is.
+/// Returns the key of a region's `RaftApplyState`.
 pub(crate) fn apply_state(region_id: RegionId) -> [u8; 10] {
     local_key(region_id, APPLY_STATE)
 }
 
-/// Where a region's `RegionLocalState` is.
+/// Returns the key of a region's `RegionLocalState`.
 pub(crate) fn region_state(region_id: RegionId) -> [u8; 10] {
     local_key(region_id, REGION_STATE)
 }
 
-/// The region whose `RegionLocalState` is at `key`, if one is.
+/// Returns the region ID if `key` is the key of a `RegionLocalState`.
 pub(crate) fn region_of_state(key: &[u8]) -> Option<RegionId> {
     match key {
         [LOCAL_PREFIX, id @ .., REGION_STATE] => Some(RegionId(u64::from_be_bytes(id.try_into().ok()?))),

@@ -1,4 +1,4 @@
-//! What the threads of a store tell one another.
+//! Messages exchanged between the threads of a store.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,13 +12,13 @@ use super::api::{RegionResult, WriteCallback};
 use super::command::CommitMergeCommand;
 use crate::engine::{EngineSnapshot, GarbageRule};
 
-/// Gets all resulting regions in key order.
+/// Receives all resulting regions in key order.
 pub(crate) type AdminCallback = Box<dyn FnOnce(RegionResult<Vec<metapb::Region>>) + Send>;
 
-/// Called when the peer may be read: leadership confirmed and everything up to then applied.
+/// Called when the peer may serve the read: leadership is confirmed and the read index is applied.
 pub(crate) type ReadCallback = Box<dyn FnOnce(Result<(), errorpb::Error>) + Send>;
 
-/// Who waits for a proposal.
+/// The completion callback of a proposal.
 pub(crate) enum Callback {
     Write(WriteCallback),
     Admin(AdminCallback),
@@ -34,55 +34,57 @@ impl Callback {
     }
 }
 
-/// To a store thread.
+/// A message to a store thread.
 pub(crate) enum StoreMsg {
-    /// The log writer has something to tell.
+    /// The log writer has completed a write.
     Written,
-    /// Propose an entry. `term`: of the leadership under which the request was checked.
+    /// Propose an entry. `term` is the term in which the request was validated.
     Propose {
         region_id: RegionId,
         term: u64,
         data: Vec<u8>,
         callback: Callback,
     },
-    /// Confirm the leadership.
+    /// Confirm leadership for a read.
     ReadIndex {
         region_id: RegionId,
         at: Duration,
         callback: ReadCallback,
     },
-    /// Tell when an index is applied.
+    /// Invoke the callback when an index is applied.
     AwaitApplied {
         region_id: RegionId,
         index: u64,
         callback: ReadCallback,
     },
-    /// From a peer on another store.
+    /// A Raft message from a peer on another store.
     Raft(Box<RaftMessage>),
-    /// From an apply thread.
+    /// Results from an apply thread.
     Applied {
         region_id: RegionId,
         results: Vec<ExecResult>,
     },
-    /// Cut the log off up to an index (which is applied and flushed); `force`: even if a follower still needs it.
+    /// Truncate the log up to `index`, which is applied and flushed. With `force`, do so even if a follower
+    /// still needs the entries.
     Truncate {
         region_id: RegionId,
         index: u64,
         force: bool,
     },
-    /// Hand the leadership to a peer.
+    /// Transfer leadership to a peer.
     TransferLeader {
         region_id: RegionId,
         peer: metapb::Peer,
     },
-    /// Change the members: none leaves a joint configuration, one is a simple change, more are a joint one.
+    /// Change the membership. An empty list leaves the joint configuration, one change is a simple change,
+    /// and several enter a joint configuration.
     ChangePeers {
         region_id: RegionId,
         epoch: Option<metapb::RegionEpoch>,
         changes: Vec<(ConfChangeType, metapb::Peer)>,
         callback: AdminCallback,
     },
-    /// A first peer, made by an earlier message of another thread's region (a split).
+    /// Create a peer for a region that was split off a region on another thread.
     Create {
         region: Arc<metapb::Region>,
         campaign: bool,
@@ -93,17 +95,17 @@ pub(crate) enum StoreMsg {
         region_id: RegionId,
         peer_id: PeerId,
     },
-    /// The connection to a store is gone.
+    /// The connection to a store was lost.
     StoreUnreachable {
         store_id: StoreId,
     },
-    /// A snapshot has arrived at a peer, or not.
+    /// Sending a snapshot to a peer has succeeded or failed.
     SnapshotSent {
         region_id: RegionId,
         peer_id: PeerId,
         arrived: bool,
     },
-    /// All that was applied is on disk: a received snapshot may be given to raft.
+    /// All applied data is flushed, so a received snapshot may be passed to Raft.
     Settled {
         region_id: RegionId,
         from: metapb::Peer,
@@ -113,23 +115,23 @@ pub(crate) enum StoreMsg {
     SnapshotApplied {
         region_id: RegionId,
     },
-    /// A peer's data is gone and its tombstone flushed.
+    /// A peer's data is deleted and its tombstone is flushed.
     Cleared {
         region_id: RegionId,
     },
-    /// Merge a region into a neighbour.
+    /// Merge a region into an adjacent region.
     PrepareMerge {
         region_id: RegionId,
         epoch: Option<metapb::RegionEpoch>,
         target: metapb::Region,
         callback: AdminCallback,
     },
-    /// The source of a merge is ready on this store: propose the merge to the target, if it leads.
+    /// The merge source is ready on this store. The target proposes `CommitMerge` if it is the leader.
     CommitMerge {
         region_id: RegionId,
         commit: CommitMergeCommand,
     },
-    /// The target of a merge waits for the source on this store.
+    /// The merge target is waiting for the local source peer to catch up.
     CatchUp {
         region_id: RegionId,
         target_id: RegionId,
@@ -140,50 +142,51 @@ pub(crate) enum StoreMsg {
         region_id: RegionId,
         tombstone: metapb::Region,
     },
-    /// Other stores have merged the region, and nobody here waits for it.
+    /// Other stores have merged the region, and no local target is waiting for it: destroy the peer.
     EndMerged {
         region_id: RegionId,
     },
-    /// What the next entry needs is not on this store (the source of a merge, a table file): only a snapshot helps.
+    /// The next entry needs something that this store lacks (a merge source or an SST file), so the peer
+    /// needs a snapshot.
     NeedsSnapshot {
         region_id: RegionId,
     },
-    /// Let all peers of a region compare their data.
+    /// Start a consistency check across the peers of a region.
     CheckConsistency {
         region_id: RegionId,
     },
-    /// The checksum of a peer's data as of an index.
+    /// The checksum of a peer's data at an index.
     Hashed {
         region_id: RegionId,
         index: u64,
         hash: u64,
     },
-    /// Somebody wants something of a peer that may be asleep.
+    /// Wake a peer that may be hibernating.
     WakeUp {
         region_id: RegionId,
     },
     Stop,
 }
 
-/// What an applied entry means for the store thread.
+/// The result of applying an entry, to be handled by the store thread.
 pub(crate) enum ExecResult {
-    /// The region was cut; in key order, the original region is the last.
+    /// The region was split. `regions` is in key order, with the original region last.
     Split { regions: Vec<Arc<metapb::Region>>, callback: Option<AdminCallback> },
     /// A split had no effect.
     SplitRefused,
-    /// The members changed; `None` if the entry had no effect.
+    /// A configuration change was applied. `changed` is `None` if the entry had no effect.
     Members {
         index: u64,
         changed: Option<(Arc<metapb::Region>, ConfChangeV2)>,
         callback: Option<AdminCallback>,
     },
-    /// The checksum that the leader's data had at an index.
+    /// The leader's checksum at `index`.
     VerifyHash { index: u64, hash: u64 },
-    /// The region takes no more writes: it waits to be merged.
+    /// The region no longer accepts writes and is waiting to be merged.
     MergePrepared { region: Arc<metapb::Region>, state: MergeState, callback: Option<AdminCallback> },
-    /// The region is not merged after all; it goes on as this, or as it was.
+    /// The merge was aborted. `region` is the new metadata, or `None` if it is unchanged.
     MergeEnded { region: Option<Arc<metapb::Region>> },
-    /// The region has taken over its neighbour.
+    /// The region has absorbed the source region.
     MergeCommitted {
         region: Arc<metapb::Region>,
         source: Arc<metapb::Region>,
@@ -191,15 +194,15 @@ pub(crate) enum ExecResult {
     },
 }
 
-/// Work on a region's data as a whole, in a thread of its own.
+/// A task for the region worker, which operates on a region's entire data.
 pub(crate) enum RegionTask {
-    /// Write all that was applied to disk; then a snapshot may be taken over.
+    /// Flush all applied data before a received snapshot is accepted.
     Settle {
         region_id: RegionId,
         from: metapb::Peer,
         message: Box<Message>,
     },
-    /// Replace a region's data by that of a received snapshot.
+    /// Replace a region's data with a received snapshot.
     ApplySnapshot(SnapshotTask),
     /// Remove a region's data and leave a tombstone.
     Clear(ClearTask),
@@ -214,38 +217,38 @@ pub(crate) struct SnapshotTask {
     pub(crate) data: RaftSnapshotData,
     pub(crate) index: u64,
     pub(crate) term: u64,
-    /// What the peer was before; filled in by the apply thread.
+    /// The peer's previous region metadata; filled in by the apply thread.
     pub(crate) old: Option<metapb::Region>,
 }
 
-/// A region's data as of an index.
+/// A request to checksum a region's data at an index.
 pub(crate) struct HashTask {
     pub(crate) region: Arc<metapb::Region>,
     pub(crate) index: u64,
     pub(crate) snapshot: Arc<EngineSnapshot>,
-    /// What does not count: replicas drop it at different times.
+    /// Versions to exclude, because replicas drop them at different times.
     pub(crate) garbage: GarbageRule,
 }
 
-/// A peer that is gone.
+/// A request to clean up a destroyed peer.
 pub(crate) struct ClearTask {
     pub(crate) region_id: RegionId,
-    /// The data belongs to another region now.
+    /// The data now belongs to another region.
     pub(crate) keep_data: bool,
-    /// Its region in the epoch in which the peer was no longer a member.
+    /// The region metadata at the epoch in which the peer was no longer a member.
     pub(crate) tombstone: metapb::Region,
-    /// The region was merged into this one.
+    /// The region that this one was merged into.
     pub(crate) target: Option<metapb::Region>,
-    /// What the peer was before; filled in by the apply thread.
+    /// The peer's previous region metadata; filled in by the apply thread.
     pub(crate) old: Option<metapb::Region>,
 }
 
-/// Something the placement driver should know.
+/// An event for the PD worker.
 pub(crate) enum PdEvent {
     /// Send a heartbeat for this region now.
     Heartbeat { region_id: RegionId },
-    /// A split is done; in key order.
+    /// A split has completed. `regions` is in key order.
     Split { regions: Vec<Arc<metapb::Region>> },
-    /// A peer has had no leader for long: is it still a member?
+    /// A peer has had no leader for a long time; ask PD whether it is still a member.
     IsMember { region_id: RegionId, peer: metapb::Peer },
 }

@@ -1,13 +1,20 @@
-//! Multi-raft: the key space cut into regions, each a raft group, many of them on one store.
+//! Multi-Raft store. The key space is divided into regions, each a Raft group, and one store hosts many of
+//! them. Counterpart of TiKV's raftstore.
 //!
-//! The layers above see [`RaftKv`]: snapshots of a region, replicated writes to it, splits, and events.
+//! Upper layers use [`RaftKv`] for region snapshots, replicated writes, splits and events.
 //!
-//! A write's life: its caller's thread checks it and encodes the entry ([`store`]) → a store thread proposes it, writes it
-//! to the raft log together with everything else of that round and syncs once ([`store_loop`]) → an apply thread puts its
-//! effects into RocksDB and calls back ([`apply`]). A read under a lease touches none of these threads ([`registry`]).
+//! The write path:
+//!
+//! 1. The caller's thread validates the request and encodes the entry (`store`).
+//! 2. A store thread proposes it, and appends it to the Raft log with the rest of the round in a single sync
+//!    (`store_loop`).
+//! 3. An apply thread writes it to RocksDB and invokes the callback (`apply`).
+//!
+//! Lease reads use none of these threads (`registry`).
 
-/// An edge between two steps at which a test may end the store: a failpoint, and a place where a simulation may crash.
-macro_rules! edge {
+/// Marks a point between two steps where a test may crash the store: both a failpoint and a crash point for
+/// the simulator.
+macro_rules! crash_point {
     ($name:literal) => {
         fail::fail_point!($name);
         #[cfg(test)]
@@ -15,15 +22,15 @@ macro_rules! edge {
     };
 }
 
-/// Whether a simulation has put this fault in here, to see that it is found.
+/// Evaluates to whether the simulator has injected this bug, to verify that its checkers detect it.
 #[cfg(test)]
-macro_rules! planted {
+macro_rules! injected_bug {
     ($bug:ident) => {
         $crate::raftstore::sim_hooks::is_planted($crate::raftstore::sim_hooks::Bug::$bug)
     };
 }
 #[cfg(not(test))]
-macro_rules! planted {
+macro_rules! injected_bug {
     ($bug:ident) => {
         false
     };

@@ -1,4 +1,4 @@
-//! Region errors, as clients get them. Who answers what: kvproto-facts §3.3.
+//! Constructors for the region errors returned to clients (kvproto `errorpb`).
 
 use rutile_proto::errorpb::{self, Error};
 use rutile_proto::ids::{PeerId, RegionId, StoreId};
@@ -13,7 +13,7 @@ pub fn region_not_found(region_id: RegionId) -> Error {
     }
 }
 
-/// Another peer leads, or none.
+/// This peer is not the leader. `leader` is the current leader, if known.
 pub fn not_leader(region_id: RegionId, leader: Option<metapb::Peer>) -> Error {
     Error {
         message: format!("peer is not leader of region {region_id}"),
@@ -22,7 +22,7 @@ pub fn not_leader(region_id: RegionId, leader: Option<metapb::Peer>) -> Error {
     }
 }
 
-/// The request was for another store.
+/// The request was addressed to another store.
 pub fn store_not_match(request_store_id: StoreId, actual_store_id: StoreId) -> Error {
     Error {
         message: format!("request for store {request_store_id} at store {actual_store_id}"),
@@ -34,7 +34,7 @@ pub fn store_not_match(request_store_id: StoreId, actual_store_id: StoreId) -> E
     }
 }
 
-/// The request was for another peer of the region.
+/// The request was addressed to another peer of the region.
 pub fn mismatch_peer_id(request_peer_id: PeerId, store_peer_id: PeerId) -> Error {
     Error {
         message: format!("request for peer {request_peer_id} at peer {store_peer_id}"),
@@ -46,7 +46,7 @@ pub fn mismatch_peer_id(request_peer_id: PeerId, store_peer_id: PeerId) -> Error
     }
 }
 
-/// The request is of an earlier leadership, or its proposal was overwritten by another leader.
+/// The request is from an earlier term, or its proposal was overwritten by another leader.
 pub fn stale_command() -> Error {
     Error {
         message: "stale command".to_owned(),
@@ -55,7 +55,7 @@ pub fn stale_command() -> Error {
     }
 }
 
-/// The region was split or merged since; it and those that were split off it follow.
+/// The region has been split or merged. `current_regions` lists it and the regions split off it.
 pub fn epoch_not_match(region_id: RegionId, current_regions: Vec<metapb::Region>) -> Error {
     Error {
         message: format!("epoch of region {region_id} does not match"),
@@ -78,7 +78,7 @@ pub fn key_not_in_region(key: bytes::Bytes, region: &metapb::Region) -> Error {
     }
 }
 
-/// Too much is waiting already.
+/// The store is overloaded; the client should back off.
 pub fn server_is_busy(reason: &str) -> Error {
     Error {
         message: format!("server is busy: {reason}"),
@@ -91,7 +91,7 @@ pub fn server_is_busy(reason: &str) -> Error {
     }
 }
 
-/// The region waits to be merged into another.
+/// The region is waiting to be merged into another.
 pub fn merging(region_id: RegionId) -> Error {
     Error {
         message: format!("region {region_id} is being merged"),
@@ -100,13 +100,13 @@ pub fn merging(region_id: RegionId) -> Error {
     }
 }
 
-/// There is too little room on the disk for writes; reads go on.
+/// The disk is too full for writes. Reads are still served.
 pub fn disk_full(store_id: StoreId) -> Error {
     Error {
-        message: format!("the disk of store {store_id} is full: no writes until there is room"),
+        message: format!("the disk of store {store_id} is full: writes are rejected until space is freed"),
         disk_full: Some(errorpb::DiskFull {
             store_id: vec![store_id.get()],
-            reason: "too little room on the disk".to_owned(),
+            reason: "not enough free disk space".to_owned(),
         }),
         ..Default::default()
     }
@@ -130,7 +130,7 @@ pub fn undetermined(why: &str) -> Error {
     }
 }
 
-/// Anything that no field tells; clients reload the region and try again.
+/// An error without a specific field. Clients reload the region and retry.
 pub fn other(message: impl Into<String>) -> Error {
     Error { message: message.into(), ..Default::default() }
 }

@@ -1,9 +1,10 @@
-//! The regions of a store as every thread sees them.
+//! Region registry: the regions of a store, readable from any thread.
 //!
-//! The store threads publish; readers look up a region, check it, take a snapshot and check that nothing changed meanwhile.
-//! A region's published state is replaced as a whole, so comparing pointers tells whether it changed.
+//! Store threads publish state. A reader looks up a region, validates the request, takes a snapshot and then
+//! checks that the state has not changed. The published state is replaced as a whole, so a pointer comparison
+//! detects changes.
 //!
-//! Lock order: the range index before the reserved ranges before any region's state. Neither is held while anything waits.
+//! Lock order: range index, then reserved ranges, then any region's state. No lock is held while blocking.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,18 +23,18 @@ use super::region::dirty_keys::Changed;
 use super::region::snapshot::Flow;
 use super::region_error;
 
-/// A lease that holds as long as the leadership: no other peer can vote.
+/// Lease expiry of a sole voter, whose lease lasts as long as its leadership.
 const FOREVER: u64 = u64::MAX;
 
-/// What readers need to know of a peer; immutable.
+/// The immutable peer state that readers need. Counterpart of TiKV's `ReadDelegate`.
 #[derive(Debug)]
 pub(crate) struct Published {
     pub(crate) region: Arc<metapb::Region>,
     pub(crate) term: u64,
     pub(crate) is_leader: bool,
-    /// Serves nothing: waits to be merged into another region.
+    /// The region is waiting to be merged into another and serves no requests.
     pub(crate) merging: bool,
-    /// The leader as far as this peer knows.
+    /// The leader, if known.
     pub(crate) leader: Option<metapb::Peer>,
 }
 
@@ -44,57 +45,57 @@ pub(crate) struct RegionHandle {
     published: RwLock<Arc<Published>>,
     applied_index: AtomicU64,
     applied_term: AtomicU64,
-    /// The store thread wants to hear when this index is applied; `u64::MAX` for none.
+    /// The store thread is notified when this index is applied; `u64::MAX` for none.
     notice_at: AtomicU64,
-    /// Nanoseconds of the store's clock.
+    /// Lease expiry, in nanoseconds of the store's clock.
     lease_until: AtomicU64,
-    /// Bytes written since the region's size was last looked at.
+    /// Bytes written since the last split check.
     pub(crate) unchecked_bytes: AtomicU64,
-    /// A size check is on its way.
+    /// A split check is pending.
     pub(crate) checking: AtomicBool,
     pub(crate) approximate_size: AtomicU64,
     pub(crate) flow: Flows,
     pub(crate) changed: Arc<Changed>,
-    /// The peer's clock stands still: whoever wants something must wake it.
+    /// The peer is hibernating: it does not tick and must be woken to handle requests.
     pub(crate) asleep: AtomicBool,
-    /// Other stores have merged the region.
+    /// Set if other stores have merged the region.
     pub(crate) merged: Mutex<Option<Box<Merged>>>,
-    /// Followers that lag or do not answer, as the leader sees them.
+    /// Lagging or unresponsive followers, as seen by the leader.
     pub(crate) followers: Mutex<Followers>,
-    /// Who hears of changes of locks.
+    /// Observer of lock changes.
     pub(crate) lock_watch: RwLock<Option<Arc<dyn LockWatch>>>,
-    /// Who hears of changes of records.
+    /// Observer of record changes.
     pub(crate) record_watch: RwLock<Option<Arc<dyn RecordWatch>>>,
 }
 
-/// How a region ended on other stores while this one was away.
+/// A merge that other stores completed while this store was unreachable.
 #[derive(Clone, Debug)]
 pub(crate) struct Merged {
-    /// What has its range, as it was right after the merge.
+    /// The target region immediately after the merge.
     pub(crate) target: metapb::Region,
-    /// Of the region's tombstone.
+    /// Epoch of the source region's tombstone.
     pub(crate) epoch: metapb::RegionEpoch,
-    /// Since when this store knows, by its clock.
+    /// Time at which this store learned of the merge, by its own clock.
     pub(crate) since: Duration,
 }
 
 impl Merged {
-    /// The target's version right after the merge.
+    /// Returns the target's epoch version immediately after the merge.
     pub(crate) fn version(&self) -> u64 {
         self.target.region_epoch.unwrap_or_default().version
     }
 }
 
-/// Followers that need attention, as the leader sees them.
+/// Lagging and unresponsive followers, as seen by the leader.
 #[derive(Clone, Default)]
 pub(crate) struct Followers {
-    /// Still catching up with the log.
+    /// Peers that are still catching up with the log.
     pub(crate) pending: Vec<metapb::Peer>,
-    /// Silent since.
+    /// Unresponsive peers, with the time at which they were last heard from.
     pub(crate) down: Vec<(metapb::Peer, Duration)>,
 }
 
-/// What goes through a peer.
+/// Read and write traffic of a peer.
 #[derive(Default)]
 pub(crate) struct Flows {
     pub(crate) written: Flow,
@@ -151,19 +152,19 @@ impl RegionHandle {
         self.applied_term.load(Ordering::Acquire)
     }
 
-    /// Asks the apply thread for a message once `index` is applied. Returns `false` when it is already.
+    /// Asks the apply thread for a notification once `index` is applied. Returns false if it already is.
     pub(crate) fn want_notice(&self, index: u64) -> bool {
         self.notice_at.fetch_min(index, Ordering::SeqCst);
         self.applied_index.load(Ordering::SeqCst) < index
     }
 
-    /// Whether the store thread wants to hear that `index` is applied.
+    /// Returns whether a notification is due now that `index` is applied, and clears the request if so.
     pub(crate) fn take_notice(&self, index: u64) -> bool {
         let due = |at: u64| (at <= index).then_some(u64::MAX);
         self.notice_at.fetch_update(Ordering::SeqCst, Ordering::SeqCst, due).is_ok()
     }
 
-    /// Told by the apply thread after the effects are visible.
+    /// Called by the apply thread after the effects are visible.
     pub(crate) fn set_applied(&self, index: u64, term: u64) {
         self.applied_index.store(index, Ordering::SeqCst);
         self.applied_term.store(term, Ordering::Release);
@@ -175,7 +176,7 @@ pub(crate) struct Registry {
     store_id: StoreId,
     clock: Clock,
     regions: DashMap<RegionId, Arc<RegionHandle>, ahash::RandomState>,
-    /// Data form of the end key → region.
+    /// Region IDs by end key, in data key form.
     ranges: RwLock<BTreeMap<Vec<u8>, RegionId>>,
     /// Data ranges whose contents are being replaced or removed, by region.
     reserved: Mutex<Vec<(RegionId, Bytes, Bytes)>>,
@@ -203,7 +204,7 @@ impl Registry {
         self.ranges.write().insert(end, region_id);
     }
 
-    /// The region is no longer served here.
+    /// Removes a region that is no longer served here.
     pub(crate) fn remove(&self, handle: &RegionHandle) {
         let end = key::data_end_key(&handle.published().region.end_key);
         let mut ranges = self.ranges.write();
@@ -213,8 +214,8 @@ impl Registry {
         self.regions.remove(&handle.region_id);
     }
 
-    /// Whether a range touches that of a region of this store, or one that is being replaced or removed. `except` does not count, nor
-    /// what was merged into it.
+    /// Returns whether a range overlaps a local region or a reserved range. Ignores the region `except` and
+    /// regions that were merged into it.
     pub(crate) fn overlaps(&self, start: &[u8], end: &[u8], except: RegionId) -> bool {
         let ranges = self.ranges.read();
         let counts = |handle: &RegionHandle| {
@@ -248,7 +249,8 @@ impl Registry {
         false
     }
 
-    /// Keeps a range free of other regions until [`Registry::unreserve`]. `false` when another region is there already.
+    /// Reserves a range for a region until `unreserve` is called. Returns false if it overlaps another
+    /// region.
     pub(crate) fn reserve(&self, region_id: RegionId, start: &[u8], end: &[u8]) -> bool {
         let ranges = self.ranges.write();
         let mut reserved = self.reserved.lock();
@@ -260,7 +262,7 @@ impl Registry {
         true
     }
 
-    /// What other stores have merged a region into; where they have merged that, too, as far as is known here, its successor.
+    /// Follows the chain of known remote merges from a region and returns the last one.
     fn merged_at_last(&self, handle: &RegionHandle) -> Option<Merged> {
         const STEPS_MAX: usize = 64;
         let merged_of = |handle: &RegionHandle| handle.merged.lock().as_deref().cloned();
@@ -275,7 +277,7 @@ impl Registry {
         Some(last)
     }
 
-    /// Regions in a range that other stores have merged, and into what at last.
+    /// Returns the regions in a range that other stores have merged, each with its final merge.
     pub(crate) fn merged_in(&self, start: &[u8], end: &[u8]) -> Vec<(RegionId, Merged)> {
         let overlaps = |h: &RegionHandle| {
             let region = Arc::clone(&h.published().region);
@@ -289,18 +291,18 @@ impl Registry {
         self.all().into_iter().filter_map(merged).collect()
     }
 
-    /// The reserved ranges.
+    /// Returns the reserved ranges.
     #[cfg(test)]
     pub(crate) fn reserved(&self) -> Vec<(RegionId, Bytes, Bytes)> {
         self.reserved.lock().clone()
     }
 
-    /// Lets other regions have a region's reserved ranges.
+    /// Releases a region's reserved ranges.
     pub(crate) fn unreserve(&self, region_id: RegionId) {
         self.reserved.lock().retain(|(id, ..)| *id != region_id);
     }
 
-    /// Publishes a peer's new state. A changed range moves in the index, too.
+    /// Publishes a peer's new state, and updates the range index if its range changed.
     pub(crate) fn publish(&self, handle: &RegionHandle, state: Published) {
         let (old_end, new_end) = (handle.published().region.end_key.clone(), state.region.end_key.clone());
         if old_end == new_end {
@@ -316,7 +318,7 @@ impl Registry {
         *handle.published.write() = Arc::new(state);
     }
 
-    /// In key order.
+    /// Returns all regions in key order.
     pub(crate) fn all(&self) -> Vec<Arc<RegionHandle>> {
         let ids: Vec<RegionId> = self.ranges.read().values().copied().collect();
         ids.into_iter().filter_map(|id| self.get(id)).collect()
@@ -331,7 +333,7 @@ impl Registry {
         contains.then_some(handle)
     }
 
-    /// The region first, then those that were split off it since `version`: its neighbours on the left.
+    /// Returns the region, followed by its left neighbors that may have been split off since `version`.
     fn current_regions(&self, region: &metapb::Region, version: u64) -> Vec<metapb::Region> {
         const SIBLINGS_MAX: u64 = 16;
         let mut found = vec![region.clone()];
@@ -345,7 +347,7 @@ impl Registry {
         found
     }
 
-    /// Finds the addressed region and checks the request against it, in TiKV's order.
+    /// Looks up the addressed region and validates the request, in the same order as TiKV.
     pub(crate) fn check(&self, ctx: &kvrpcpb::Context) -> RegionResult<(Arc<RegionHandle>, Arc<Published>)> {
         let handle =
             self.get(ctx.region_id()).ok_or_else(|| region_error::region_not_found(ctx.region_id()))?;
@@ -378,7 +380,7 @@ impl Registry {
         if published.merging { Err(region_error::merging(ctx.region_id())) } else { Ok(()) }
     }
 
-    /// Whether a request's epoch is that of the region.
+    /// Checks that a request's epoch version matches the region's.
     pub(crate) fn check_version(&self, version: u64, region: &metapb::Region) -> Result<(), errorpb::Error> {
         if version == region.region_epoch.unwrap_or_default().version {
             return Ok(());
@@ -386,7 +388,7 @@ impl Registry {
         Err(region_error::epoch_not_match(region.id(), self.current_regions(region, version)))
     }
 
-    /// Whether the peer may serve reads of its leadership without asking others.
+    /// Returns whether the peer may serve reads under its leader lease.
     pub(crate) fn lease_holds(&self, handle: &RegionHandle, published: &Published) -> bool {
         if !published.is_leader || published.merging || handle.applied_term() != published.term {
             return false;
@@ -397,17 +399,17 @@ impl Registry {
         }
     }
 
-    /// The lease of the only voter of a region.
+    /// Grants an unbounded lease to the sole voter of a region.
     pub(crate) fn lease_forever(&self, handle: &RegionHandle) {
         handle.lease_until.store(FOREVER, Ordering::Release);
     }
 
-    /// Others vote now: the lease must be earned.
+    /// Revokes an unbounded lease because the region has gained other voters.
     pub(crate) fn end_lease_forever(&self, handle: &RegionHandle) {
         let _ = handle.lease_until.compare_exchange(FOREVER, 0, Ordering::AcqRel, Ordering::Acquire);
     }
 
-    /// A quorum confirmed the leadership as of `at`.
+    /// Extends the lease after a quorum confirmed leadership as of `at`.
     pub(crate) fn extend_lease(&self, handle: &RegionHandle, at: Duration, lease: Duration) {
         let until = (at + lease).as_nanos() as u64;
         let _ = handle.lease_until.fetch_update(Ordering::AcqRel, Ordering::Acquire, |old| {
@@ -415,13 +417,13 @@ impl Registry {
         });
     }
 
-    /// Ends the lease.
+    /// Expires the lease immediately.
     pub(crate) fn end_lease(&self, handle: &RegionHandle) {
         handle.lease_until.store(0, Ordering::Release);
     }
 }
 
-/// A region's bounds as data keys.
+/// Returns a region's boundaries as data keys.
 pub(crate) fn data_range(region: &metapb::Region) -> (Bytes, Bytes) {
     (key::data_key(&region.start_key).into(), key::data_end_key(&region.end_key).into())
 }

@@ -6,56 +6,56 @@ use std::collections::BTreeMap;
 use raft::eraftpb::Entry;
 use rutile_proto::ids::RegionId;
 
-/// Something wrong that a test does to the product, to see whether the simulation notices.
+/// A bug that a test injects to verify that the simulation detects it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Bug {
-    /// What was written is not on the disk when it is acknowledged.
+    /// Writes are acknowledged before they are synced.
     AnswerBeforeSync,
-    /// Entries of an old epoch are applied.
+    /// Entries with a stale epoch are applied.
     ForgetEpoch,
-    /// A merge begins although a peer of the source may lack a table file.
+    /// A merge starts although a source peer may lack an SST file.
     MergeUnapplied,
 }
 
-/// What unwinds a step in which its store crashes.
+/// The panic payload that unwinds a step when its store crashes.
 pub(crate) struct Crash;
 
-/// What was applied at an index of a region: term and checksum.
+/// Maps (region ID, index) to the term and checksum of the entry applied there.
 type AppliedLog = BTreeMap<(RegionId, u64), (u64, u64)>;
 
 thread_local! {
-    static EDGES: Cell<u64> = const { Cell::new(0) };
+    static CRASH_POINTS_PASSED: Cell<u64> = const { Cell::new(0) };
     static CRASH_AT: Cell<Option<u64>> = const { Cell::new(None) };
-    static PLANTED: Cell<Option<Bug>> = const { Cell::new(None) };
+    static INJECTED_BUG: Cell<Option<Bug>> = const { Cell::new(None) };
     static APPLIED: RefCell<Option<AppliedLog>> = const { RefCell::new(None) };
 }
 
-/// An edge between two steps: the store may crash here.
-pub(crate) fn edge(_name: &'static str) {
-    let passed = EDGES.get() + 1;
-    EDGES.set(passed);
+/// A point between two steps at which the store may crash.
+pub(crate) fn crash_point(_name: &'static str) {
+    let passed = CRASH_POINTS_PASSED.get() + 1;
+    CRASH_POINTS_PASSED.set(passed);
     if CRASH_AT.get().is_some_and(|at| at <= passed) {
         CRASH_AT.set(None);
         std::panic::resume_unwind(Box::new(Crash));
     }
 }
 
-/// Edges passed by this thread's stores.
+/// Returns the number of crash points passed on this thread.
 pub(crate) fn edges() -> u64 {
-    EDGES.get()
+    CRASH_POINTS_PASSED.get()
 }
 
-/// Whoever passes the `n`-th edge from now on crashes.
+/// Crashes whichever store passes the `n`-th crash point from now.
 pub(crate) fn crash_in(n: Option<u64>) {
-    CRASH_AT.set(n.map(|n| EDGES.get() + n));
+    CRASH_AT.set(n.map(|n| CRASH_POINTS_PASSED.get() + n));
 }
 
-/// Whether a test has planted a bug.
-pub(crate) fn is_planted(bug: Bug) -> bool {
-    PLANTED.get() == Some(bug)
+/// Returns whether the test has injected `bug`.
+pub(crate) fn is_injected(bug: Bug) -> bool {
+    INJECTED_BUG.get() == Some(bug)
 }
 
-/// An entry is applied: all peers must apply the same one.
+/// Checks that all peers apply the same entry at each index.
 pub(crate) fn on_apply(region_id: RegionId, entry: &Entry) {
     APPLIED.with_borrow_mut(|log| {
         let Some(log) = log else { return };
@@ -68,17 +68,17 @@ pub(crate) fn on_apply(region_id: RegionId, entry: &Entry) {
     });
 }
 
-/// Forgets what happened in this thread before.
+/// Resets the thread-local state for a new simulation.
 pub(crate) fn begin(bug: Option<Bug>) {
-    EDGES.set(0);
+    CRASH_POINTS_PASSED.set(0);
     CRASH_AT.set(None);
-    PLANTED.set(bug);
+    INJECTED_BUG.set(bug);
     APPLIED.set(Some(AppliedLog::new()));
 }
 
-/// Other tests in this thread are no simulations.
+/// Disables the hooks, because other tests may run on this thread.
 pub(crate) fn end() {
     CRASH_AT.set(None);
-    PLANTED.set(None);
+    INJECTED_BUG.set(None);
     APPLIED.set(None);
 }

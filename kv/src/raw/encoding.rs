@@ -1,4 +1,4 @@
-//! Forms of raw keys and values, by API version.
+//! Encoding of raw keys and values for each API version.
 
 use std::borrow::Cow;
 
@@ -13,7 +13,7 @@ use crate::engine::Cf;
 const EXPIRY_LEN: usize = 8;
 const FLAG_EXPIRY: u8 = 1;
 
-/// The rules of one API version.
+/// A RawKV API version, which determines the encoding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RawApi {
     V1,
@@ -21,16 +21,16 @@ pub enum RawApi {
     V2,
 }
 
-/// A stored value taken apart.
+/// A decoded raw value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RawValue {
     pub value: Bytes,
-    /// Unix seconds after which the value is gone.
+    /// Expiry time in Unix seconds.
     pub expires_at: Option<u64>,
 }
 
 impl RawValue {
-    /// Whether the value is gone.
+    /// Returns whether the value has expired.
     #[must_use]
     pub fn is_expired(&self, now_secs: u64) -> bool {
         self.expires_at.is_some_and(|at| at <= now_secs)
@@ -38,7 +38,7 @@ impl RawValue {
 }
 
 impl RawApi {
-    /// What the request asks for.
+    /// Returns the API version of a request.
     #[must_use]
     pub fn of(ctx: &Context) -> Self {
         match ctx.api_version() {
@@ -48,7 +48,11 @@ impl RawApi {
         }
     }
 
-    /// The column family named.
+    /// Resolves a column family name.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `InvalidRequest` if this API version does not allow the column family.
     pub fn cf(self, name: &str) -> Result<Cf> {
         let cf = match (self, name) {
             (_, "") => Some(Cf::Default),
@@ -62,7 +66,11 @@ impl RawApi {
         })
     }
 
-    /// PD form of a key.
+    /// Encodes a key for storage.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `InvalidRequest` if an API V2 key does not start with `r`.
     pub fn key(self, key: &Bytes) -> Result<Bytes> {
         match self {
             RawApi::V1 | RawApi::V1Ttl => Ok(key.clone()),
@@ -71,7 +79,11 @@ impl RawApi {
         }
     }
 
-    /// PD form of the bounds of `[lower, upper)`; an empty upper bound means the end of all raw keys.
+    /// Encodes the bounds of `[lower, upper)`. An empty upper bound means the end of all raw keys.
+    ///
+    /// # Errors
+    ///
+    /// Never fails; out-of-range bounds are clamped.
     pub fn range(self, lower: &[u8], upper: &[u8]) -> Result<(Bytes, Bytes)> {
         match self {
             RawApi::V1 | RawApi::V1Ttl => Ok((Bytes::copy_from_slice(lower), Bytes::copy_from_slice(upper))),
@@ -84,7 +96,11 @@ impl RawApi {
         }
     }
 
-    /// Request form of a stored key.
+    /// Decodes a stored key to the user's key.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `InvalidRequest` if the key is not a valid API V2 key.
     pub fn user_key(self, stored: &[u8]) -> Result<Bytes> {
         match self {
             RawApi::V1 | RawApi::V1Ttl => Ok(Bytes::copy_from_slice(stored)),
@@ -94,7 +110,11 @@ impl RawApi {
         }
     }
 
-    /// The stored form of a value.
+    /// Encodes a value for storage.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `InvalidRequest` if a TTL is given with API V1.
     pub fn encode(self, value: &Bytes, ttl_secs: u64, now_secs: u64) -> Result<Bytes> {
         let expires_at = if ttl_secs == 0 { 0 } else { now_secs.saturating_add(ttl_secs) };
         match self {
@@ -120,7 +140,11 @@ impl RawApi {
         }
     }
 
-    /// Takes a stored value apart.
+    /// Decodes a stored value.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `InvalidRequest` if the value is too short for this API version.
     pub fn decode(self, mut stored: Bytes) -> Result<RawValue> {
         let has_expiry = match self {
             RawApi::V1 => false,

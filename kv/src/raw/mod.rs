@@ -1,12 +1,12 @@
-//! Raw key-value access: no versions, no locks; TTL and compare-and-swap.
+//! RawKV: key-value access without versions or locks, with TTL and compare-and-swap.
 //!
-//! | API | key in storage | value in storage |
+//! | API | Stored key | Stored value |
 //! |---|---|---|
 //! | V1 | the key itself | the value |
-//! | V1TTL | the key itself | value ‖ expiry (u64 unix seconds, big-endian; 0 = never) |
-//! | V2 | `mce(key)`, keys start with `r` | value \[‖ expiry\] ‖ flags (bit 0: an expiry is there) |
+//! | V1TTL | the key itself | value, expiry (big-endian `u64` Unix seconds; 0 means never) |
+//! | V2 | `mce(key)`; keys start with `r` | value, optional expiry, flags (bit 0: an expiry is present) |
 //!
-//! Which one is meant comes with each request. Scans and removals of ranges pass over the SQL layer's values.
+//! Each request specifies its API version. Scans and range deletes skip the SQL layer's values.
 
 mod encoding;
 mod store;
@@ -21,16 +21,16 @@ use rutile_proto::errorpb;
 /// Result of a raw command.
 pub type Result<T> = std::result::Result<T, Error>;
 
-/// Why a raw command failed.
+/// An error from a raw command.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The region does not serve the request here and now; find out where and try again.
+    /// The region cannot serve the request. The client should refresh its routing and retry.
     #[error("region: {}", .0.message)]
     Region(Box<errorpb::Error>),
     /// The engine failed.
     #[error(transparent)]
     Engine(#[from] crate::engine::Error),
-    /// The request is not one that this API allows.
+    /// The request is not valid for this API version.
     #[error("{0}")]
     InvalidRequest(String),
 }

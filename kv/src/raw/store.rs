@@ -1,4 +1,4 @@
-//! The raw commands over replication.
+//! RawKV commands on top of the replication layer.
 
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -14,17 +14,17 @@ use crate::raftstore::{Modify, RaftKv, RegionSnapshot, WriteData};
 use crate::txn::lock_manager::latch::{LatchGuard, Latches};
 use crate::txn::scheduler::detached::Detached;
 
-/// Scans of more pairs than this leave the async threads.
+/// Scans of more pairs than this run on a blocking thread.
 const INLINE_SCAN_LIMIT: usize = 512;
-/// Where the SQL layer has its catalog and its tables. Their long values lie among the raw keys of API V1.
+/// Key ranges of the SQL catalog and tables. Their long values share the `default` CF with API V1 raw keys.
 const SQL_RANGES: [(&[u8], &[u8]); 2] = [(b"m", b"n"), (b"t\x80", b"t\x81")];
-/// Raw keys there are removed so many at a time.
+/// Number of raw keys deleted per batch within those ranges.
 const DELETE_PAGE: usize = 4096;
 
-/// Unix seconds.
+/// A clock that returns Unix seconds.
 pub type Clock = Arc<dyn Fn() -> u64 + Send + Sync>;
 
-/// Raw access to a store. Cheap to clone.
+/// The RawKV interface of a store. Cheap to clone.
 #[derive(Clone)]
 pub struct RawStore {
     raft: Arc<dyn RaftKv>,
@@ -32,7 +32,7 @@ pub struct RawStore {
     clock: Clock,
 }
 
-/// A range in storage and how to walk it.
+/// A storage range and its scan options.
 #[derive(Clone)]
 struct RangeScan {
     api: RawApi,
@@ -46,7 +46,7 @@ struct RangeScan {
     skip_cache: bool,
 }
 
-/// An encoded key of the SQL layer, then a timestamp.
+/// Returns whether a key is an encoded SQL key followed by a timestamp.
 fn is_of_sql(mut key: &[u8]) -> bool {
     SQL_RANGES.iter().any(|(prefix, _)| key.starts_with(prefix))
         && rutile_proto::codec::decode_bytes(&mut key).is_ok()
@@ -72,13 +72,13 @@ fn key_not_in_region(key: &Bytes, region: &metapb::Region) -> Error {
 }
 
 impl RawStore {
-    /// Raw access over replication.
+    /// Creates a raw store on top of `raft`.
     #[must_use]
     pub fn new(raft: Arc<dyn RaftKv>) -> Self {
         RawStore { raft, latches: Latches::default(), clock: Arc::new(system_clock) }
     }
 
-    /// The same with another clock.
+    /// Replaces the clock used for TTLs.
     #[must_use]
     pub fn with_clock(self, clock: Clock) -> Self {
         RawStore { clock, ..self }
@@ -101,7 +101,11 @@ impl RawStore {
         Ok(Some(value).filter(|v| !v.is_expired((self.clock)())))
     }
 
-    /// The value of a key.
+    /// Returns the value of a key.
+    ///
+    /// # Errors
+    ///
+    /// Fails on a region or engine error, or if the request is invalid for its API version.
     pub async fn get(&self, ctx: &Context, cf: &str, key: &Bytes) -> Result<Option<RawValue>> {
         let api = RawApi::of(ctx);
         let cf = api.cf(cf)?;
@@ -111,7 +115,11 @@ impl RawStore {
         Ok(found)
     }
 
-    /// The keys found, in request order.
+    /// Returns the pairs that exist, in request order.
+    ///
+    /// # Errors
+    ///
+    /// Fails on a region or engine error, or if the request is invalid for its API version.
     pub async fn batch_get(&self, ctx: &Context, cf: &str, keys: &[Bytes]) -> Result<Vec<KvPair>> {
         let api = RawApi::of(ctx);
         let cf = api.cf(cf)?;
@@ -126,7 +134,12 @@ impl RawStore {
         Ok(pairs)
     }
 
-    /// Sets keys with their TTLs in seconds (0 = none); `atomic` orders it with compare-and-swaps.
+    /// Writes pairs with their TTLs in seconds (0 means none). With `atomic`, the write is serialized with
+    /// compare-and-swap operations.
+    ///
+    /// # Errors
+    ///
+    /// Fails on a region error, or if the request is invalid for its API version.
     pub async fn put(
         &self,
         ctx: &Context,
@@ -144,7 +157,11 @@ impl RawStore {
         self.write(ctx, modifies, atomic).await
     }
 
-    /// Removes keys; `atomic` orders it with compare-and-swaps.
+    /// Deletes keys. With `atomic`, the write is serialized with compare-and-swap operations.
+    ///
+    /// # Errors
+    ///
+    /// Fails on a region error, or if the request is invalid for its API version.
     pub async fn delete(&self, ctx: &Context, cf: &str, keys: &[Bytes], atomic: bool) -> Result<()> {
         let api = RawApi::of(ctx);
         let cf = api.cf(cf)?;
@@ -175,7 +192,7 @@ impl RawStore {
         self.write_latched(ctx.clone(), modifies, latches).await
     }
 
-    /// Keeps the latches until the write is applied, even when the caller goes away.
+    /// Holds the latches until the write is applied, even if the caller is cancelled.
     async fn write_latched(&self, ctx: Context, modifies: Vec<Modify>, latches: LatchGuard) -> Result<()> {
         let raft = self.raft.clone();
         let write = Detached::new(async move {
@@ -186,7 +203,11 @@ impl RawStore {
         Ok(write.await?)
     }
 
-    /// Removes the keys of `[start, end)` that lie in the region.
+    /// Deletes the keys of `[start, end)` that lie in the region.
+    ///
+    /// # Errors
+    ///
+    /// Fails on a region or engine error, or if the column family is invalid.
     pub async fn delete_range(&self, ctx: &Context, cf: &str, start: &[u8], end: &[u8]) -> Result<()> {
         let api = RawApi::of(ctx);
         let cf = api.cf(cf)?;
@@ -222,9 +243,9 @@ impl RawStore {
         Ok(self.raft.write(ctx, WriteData::new(modifies)).await?)
     }
 
-    /// Removes what a scan finds.
+    /// Scans a range and deletes the raw keys in it one by one.
     async fn delete_each(&self, ctx: &Context, mut start: Bytes, end: Bytes) -> Result<()> {
-        // Expired keys, too.
+        // Scan as API V1, so that expired keys are included.
         let ctx = Context { api_version: kvrpcpb::ApiVersion::V1.into(), ..ctx.clone() };
         loop {
             let found =
@@ -236,7 +257,11 @@ impl RawStore {
         }
     }
 
-    /// Pairs of `[start, end)`, forward; or, in reverse, of `[end, start)` from the largest key on.
+    /// Scans `[start, end)` forward, or `[end, start)` in reverse from the largest key.
+    ///
+    /// # Errors
+    ///
+    /// Fails on a region or engine error, or if the request or a stored pair is invalid for the API version.
     pub async fn scan(&self, req: &kvrpcpb::RawScanRequest) -> Result<Vec<KvPair>> {
         let ctx = req.context.clone().unwrap_or_default();
         let ranges = [(req.start_key.clone(), req.end_key.clone())];
@@ -244,7 +269,12 @@ impl RawStore {
         self.scan_ranges(&ctx, &req.cf, &ranges, flags, req.limit as usize).await
     }
 
-    /// Up to `each_limit` pairs of every range, one range after the other. A range without end ends where the next begins.
+    /// Returns up to `each_limit` pairs from each range in turn. A range without an end stops where the next
+    /// one starts.
+    ///
+    /// # Errors
+    ///
+    /// Fails on a region or engine error, or if the request or a stored pair is invalid for the API version.
     pub async fn batch_scan(&self, req: &kvrpcpb::RawBatchScanRequest) -> Result<Vec<KvPair>> {
         let ctx = req.context.clone().unwrap_or_default();
         let next_starts = req.ranges.iter().skip(1).map(|r| r.start_key.clone()).chain([Bytes::new()]);
@@ -300,7 +330,11 @@ impl RawStore {
         if limit.saturating_mul(ranges.len()) <= INLINE_SCAN_LIMIT { work() } else { off_thread(work).await }
     }
 
-    /// XOR of the CRC64 of every pair of the ranges, their number and their bytes.
+    /// Returns the XOR of the CRC64 of every pair in the ranges, the number of pairs and their total size.
+    ///
+    /// # Errors
+    ///
+    /// Fails on a region or engine error, or if a stored pair is invalid for the API version.
     pub async fn checksum(&self, req: &kvrpcpb::RawChecksumRequest) -> Result<(u64, u64, u64)> {
         let ctx = req.context.clone().unwrap_or_default();
         let api = RawApi::of(&ctx);
@@ -337,7 +371,11 @@ impl RawStore {
         .await
     }
 
-    /// Swaps the value if it is the expected one. Returns whether it did, and the value before.
+    /// Replaces the value if it matches the expected one. Returns whether it did, and the previous value.
+    ///
+    /// # Errors
+    ///
+    /// Fails on a region or engine error, or if the request is invalid for its API version.
     pub async fn compare_and_swap(&self, req: &kvrpcpb::RawCasRequest) -> Result<(bool, Option<Bytes>)> {
         let ctx = req.context.clone().unwrap_or_default();
         let api = RawApi::of(&ctx);
@@ -362,7 +400,7 @@ impl RawStore {
         Ok((true, before))
     }
 
-    /// Unix seconds now.
+    /// Returns the current time in Unix seconds.
     #[must_use]
     pub fn now_secs(&self) -> u64 {
         (self.clock)()

@@ -1,4 +1,4 @@
-//! Raw commands over one region without replication.
+//! Tests of raw commands on a single unreplicated region.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,16 +1,17 @@
-//! The BatchCommands stream: many unary requests on one stream, each answered as it finishes.
+//! The `BatchCommands` stream: multiplexes many unary requests on one stream and responds to each as it
+//! completes.
 //!
-//! A request is polled once where it arrives: reads under a valid lease finish right there. What does not (waiting for
-//! replication, locks or an election) goes on in its own task and delays nobody.
+//! Each request is first polled inline, so lease reads complete without a task. A request that must wait (for
+//! replication, locks or an election) continues in its own task and does not delay the others.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::{FutureExt, Stream};
-use rutile_proto::tikvpb::batch_commands_request::request::Cmd as Ask;
+use rutile_proto::tikvpb::batch_commands_request::request::Cmd as RequestCmd;
 use rutile_proto::tikvpb::batch_commands_response::Response;
-use rutile_proto::tikvpb::batch_commands_response::response::Cmd as Answer;
+use rutile_proto::tikvpb::batch_commands_response::response::Cmd as ResponseCmd;
 use rutile_proto::tikvpb::{BatchCommandsEmptyResponse, BatchCommandsRequest, BatchCommandsResponse};
 use tokio::sync::{Semaphore, mpsc};
 use tonic::{Status, Streaming};
@@ -18,14 +19,14 @@ use tonic::{Status, Streaming};
 use super::grpc::check_cluster;
 use super::service::Service;
 
-/// Answers put into one message.
-const ANSWERS_PER_MESSAGE_MAX: usize = 128;
-/// Requests of one stream in progress; beyond it no more are read.
+/// Maximum number of responses per message.
+const RESPONSES_PER_MESSAGE_MAX: usize = 128;
+/// Maximum number of in-flight requests per stream. Reading pauses at this limit.
 const IN_PROGRESS_MAX: usize = 4096;
 
 type Finished = Result<(u64, Response), Status>;
 
-/// Answers the requests of one stream until it ends.
+/// Serves the requests of one stream until it ends.
 pub fn serve(
     service: Service,
     requests: Streaming<BatchCommandsRequest>,
@@ -33,8 +34,8 @@ pub fn serve(
     let (answers, mut finished) = mpsc::channel(1024);
     tokio::spawn(read_requests(service, requests, answers));
     async_stream::stream! {
-        let mut batch: Vec<Finished> = Vec::with_capacity(ANSWERS_PER_MESSAGE_MAX);
-        while finished.recv_many(&mut batch, ANSWERS_PER_MESSAGE_MAX).await > 0 {
+        let mut batch: Vec<Finished> = Vec::with_capacity(RESPONSES_PER_MESSAGE_MAX);
+        while finished.recv_many(&mut batch, RESPONSES_PER_MESSAGE_MAX).await > 0 {
             let mut message = BatchCommandsResponse::default();
             let mut failure = None;
             for answer in batch.drain(..) {
@@ -89,34 +90,34 @@ async fn read_requests(
     }
 }
 
-type Work = BoxFuture<'static, Option<Answer>>;
+type Work = BoxFuture<'static, Option<ResponseCmd>>;
 
 macro_rules! dispatch {
-    ($service:expr, $ask:expr, { $($arm:ident => $method:ident,)* }) => {
-        match $ask {
-            $(Some(Ask::$arm(request)) => {
+    ($service:expr, $cmd:expr, { $($arm:ident => $method:ident,)* }) => {
+        match $cmd {
+            $(Some(RequestCmd::$arm(request)) => {
                 check_cluster($service, request.context.as_ref())?;
                 let service = $service.clone();
-                Box::pin(async move { Some(Answer::$arm(Box::new(service.$method(*request).await))) })
+                Box::pin(async move { Some(ResponseCmd::$arm(Box::new(service.$method(*request).await))) })
             })*
-            Some(Ask::Gc(_)) => {
+            Some(RequestCmd::Gc(_)) => {
                 let error = rutile_proto::kvrpcpb::KeyError { abort: "KvGC is not supported".into(), ..Default::default() };
                 let response = rutile_proto::kvrpcpb::GcResponse { error: Some(error), ..Default::default() };
-                Box::pin(async move { Some(Answer::Gc(Box::new(response))) })
+                Box::pin(async move { Some(ResponseCmd::Gc(Box::new(response))) })
             }
-            Some(Ask::Empty(request)) => Box::pin(async move {
+            Some(RequestCmd::Empty(request)) => Box::pin(async move {
                 if request.delay_time > 0 {
                     tokio::time::sleep(Duration::from_millis(request.delay_time)).await;
                 }
-                Some(Answer::Empty(Box::new(BatchCommandsEmptyResponse { test_id: request.test_id })))
+                Some(ResponseCmd::Empty(Box::new(BatchCommandsEmptyResponse { test_id: request.test_id })))
             }),
             None => Box::pin(async { None }),
         }
     };
 }
 
-fn start(service: &Service, ask: Option<Ask>) -> Result<Work, Status> {
-    let work: Work = dispatch!(service, ask, {
+fn start(service: &Service, cmd: Option<RequestCmd>) -> Result<Work, Status> {
+    let work: Work = dispatch!(service, cmd, {
         Get => kv_get,
         Scan => kv_scan,
         Prewrite => kv_prewrite,

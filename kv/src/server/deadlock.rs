@@ -1,11 +1,13 @@
-//! Deadlocks over several stores.
+//! Distributed deadlock detection.
 //!
-//! The store that leads the region of the first key is the detector. All stores tell it who waits for whom, each on one stream, in order;
-//! it answers the wait that closes a circle. Nobody is aborted for what was true once: the store of that wait asks all others whether
-//! the rest of the circle is still there, and has been since before it asked. Since a wait in a circle never ends by itself, all of
-//! it being there at one moment is the deadlock.
+//! The store that leads the first region is the detector. Every store reports its wait-for edges to it, in
+//! order, on one stream, and the detector responds to the edge that closes a cycle. No transaction is aborted
+//! on stale information: the waiter's store first asks all other stores whether the rest of the cycle still
+//! exists and already existed before it asked. A wait in a cycle never ends by itself, so all edges existing
+//! at one instant proves the deadlock.
 //!
-//! The detector keeps nothing when it changes: it ends its streams, and each store tells the new one everything anew.
+//! No state is transferred when the detector changes: it closes its streams, and each store resends its edges
+//! to the new detector.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -35,30 +37,30 @@ use crate::raftstore::RaftKv;
 use crate::txn::lock_manager::deadlock::{Edge, WaitForGraph, key_hash};
 use crate::txn::lock_manager::lock_wait::LockWait;
 
-/// Waits that began or ended and were not told yet.
+/// Maximum number of queued wait-for updates.
 const QUEUE_MAX: usize = 16_384;
-/// Circles that are being looked at.
+/// Maximum number of suspected cycles awaiting confirmation.
 const SUSPECTS_MAX: usize = 1024;
-/// Between two looks at who is the detector.
+/// Interval between checks of which store is the detector.
 const ROLE_POLL: Duration = Duration::from_millis(100);
-/// Looks without a wait after which a session ends.
+/// Number of polls without any waiter after which a session ends.
 const IDLE_POLLS_MAX: u32 = 100;
-/// Before the next try when there is none, or when a circle was not confirmed.
+/// Delay before starting a new session, or before resending an edge whose cycle was not confirmed.
 const RETRY: Duration = Duration::from_millis(50);
-/// Before a circle is looked at.
+/// Delay before a suspected cycle is confirmed.
 const SETTLE: Duration = Duration::from_millis(4);
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 const KEEP_ALIVE: Duration = Duration::from_secs(1);
 
-/// Who looks for circles.
+/// The location of the deadlock detector.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Role {
-    /// This store, for one leadership.
+    /// This store is the detector, for one term.
     Own {
         region_id: RegionId,
         term: u64,
     },
-    /// Another store.
+    /// The store with this ID is the detector.
     Other(StoreId),
     Unknown,
 }
@@ -72,14 +74,14 @@ fn role(raft: &dyn RaftKv) -> Role {
     }
 }
 
-/// What the detector knows; of one leadership.
+/// The detector's wait-for graph, valid for one term.
 #[derive(Default)]
 struct Table {
     graph: WaitForGraph,
     of: Option<Role>,
 }
 
-/// The waits of all stores, when this store is the detector. Cheap to clone.
+/// Holds the wait-for edges of all stores while this store is the detector. Cheap to clone.
 #[derive(Clone)]
 struct Detector {
     raft: Arc<dyn RaftKv>,
@@ -92,7 +94,7 @@ impl Detector {
         matches!(role(&*self.raft), Role::Own { .. })
     }
 
-    /// Takes one request; `Err` when this store is not the detector (any more).
+    /// Handles one request. Fails if this store is not, or is no longer, the detector.
     fn handle(&self, owner: u64, request: DeadlockRequest) -> Result<Option<DeadlockResponse>, Status> {
         let role = role(&*self.raft);
         if !matches!(role, Role::Own { .. }) {
@@ -142,7 +144,7 @@ fn apply(
     None
 }
 
-/// The RPCs between stores.
+/// The gRPC service for deadlock detection between stores.
 pub struct DeadlockService {
     detector: Detector,
     lock_wait: LockWait,
@@ -162,7 +164,7 @@ impl Deadlock for DeadlockService {
 
     type DetectStream = Answers;
 
-    /// Answers until the stream ends or this store is not the detector any more.
+    /// Responds until the stream ends or this store is no longer the detector.
     async fn detect(
         &self,
         request: Request<Streaming<DeadlockRequest>>,
@@ -198,7 +200,7 @@ impl Deadlock for DeadlockService {
     }
 }
 
-/// One stream; what it told is forgotten with it.
+/// One store's session with the detector. Its edges are removed when it is dropped.
 struct Owner {
     id: u64,
     detector: Detector,
@@ -210,15 +212,15 @@ impl Drop for Owner {
     }
 }
 
-/// How one session with a detector ended.
+/// The action to take after a detector session ends.
 enum Ended {
-    /// Begin another one.
+    /// Start a new session.
     Again,
-    /// The store stops.
+    /// The store is stopping.
     Stop,
 }
 
-/// Tells the detector of this store's waits, and ends those that close circles.
+/// Reports this store's waits to the detector and forwards suspected cycles for confirmation.
 pub struct DetectorLink {
     raft: Arc<dyn RaftKv>,
     pd: Arc<dyn PdClient>,
@@ -228,7 +230,7 @@ pub struct DetectorLink {
     suspects: mpsc::Sender<DeadlockResponse>,
 }
 
-/// Starts what a store needs to take part: its RPCs, and the tasks that tell the detector.
+/// Starts deadlock detection on a store. Returns its gRPC service and its background tasks.
 #[must_use]
 pub fn start(
     raft: Arc<dyn RaftKv>,
@@ -270,7 +272,7 @@ async fn dial(pd: &dyn PdClient, store_id: StoreId) -> Result<DeadlockClient<Cha
 impl DetectorLink {
     async fn run(mut self, mut stop: watch::Receiver<bool>) {
         loop {
-            // Nobody waits: nobody needs to know.
+            // No session is needed while there are no waiters.
             if self.lock_wait.waiting() == 0 {
                 tokio::select! {
                     event = self.events.recv() => if event.is_none() { return },
@@ -292,7 +294,7 @@ impl DetectorLink {
         match role(&*self.raft) {
             own @ Role::Own { .. } => self.here(own).await,
             Role::Other(store_id) => self.there(store_id).await,
-            // This store has no peer of that region, or that one knows no leader.
+            // This store has no peer of the first region, or that peer knows no leader.
             Role::Unknown => match self.pd.get_region(b"").await {
                 Ok(Some((_, Some(leader)))) if leader.store_id() != self.raft.store_id() => {
                     self.there(leader.store_id()).await
@@ -302,7 +304,7 @@ impl DetectorLink {
         }
     }
 
-    /// All waits there are; what was queued before is among them, or over.
+    /// Returns all current waits and discards the queued updates, which they supersede.
     fn all(&mut self) -> Vec<DeadlockRequest> {
         let events = &mut self.events;
         let _ = self.lock_wait.take_lost();
@@ -314,7 +316,7 @@ impl DetectorLink {
         edges.into_iter().map(detect).collect()
     }
 
-    /// This store is the detector itself.
+    /// Runs a session with the local detector.
     async fn here(&mut self, own: Role) -> Ended {
         let owner = Owner { id: self.detector.new_owner(), detector: self.detector.clone() };
         let (mut role_poll, mut idle) = (tokio::time::interval(ROLE_POLL), 0);
@@ -338,11 +340,11 @@ impl DetectorLink {
         }
     }
 
-    /// Another store is the detector.
+    /// Runs a session with the detector on another store.
     async fn there(&mut self, store_id: StoreId) -> Ended {
         let Ok(mut client) = dial(&*self.pd, store_id).await else { return Ended::Again };
         let (tx, rx) = mpsc::channel(QUEUE_MAX);
-        // The answer's head comes with the first request at the latest.
+        // The response headers arrive with the first request at the latest.
         let mut requests = self.all();
         let opened = tokio::time::timeout(CALL_TIMEOUT * 2, client.detect(ReceiverStream::new(rx))).await;
         let Ok(Ok(answers)) = opened else { return Ended::Again };
@@ -370,7 +372,8 @@ impl DetectorLink {
         }
     }
 
-    /// Whether a session must begin anew because something was not told, or is of no use because nobody has waited for long.
+    /// Returns whether the session should end, because an update was dropped or there have been no waiters
+    /// for a long time.
     fn is_over(&self, idle_polls: &mut u32) -> bool {
         *idle_polls = if self.lock_wait.waiting() == 0 { *idle_polls + 1 } else { 0 };
         *idle_polls >= IDLE_POLLS_MAX || self.lock_wait.take_lost()
@@ -380,13 +383,13 @@ impl DetectorLink {
         if let Some(found) = found
             && let Err(mpsc::error::TrySendError::Full(found)) = self.suspects.try_send(found)
         {
-            // The wait ends by its time; its transaction asks again.
-            tracing::debug!(txn = found.entry.map_or(0, |e| e.txn), "too many circles to look at");
+            // The wait times out and its transaction retries.
+            tracing::debug!(txn = found.entry.map_or(0, |e| e.txn), "too many suspected deadlocks to confirm");
         }
     }
 }
 
-/// Makes sure that circles are there before anybody is aborted for them.
+/// Confirms that a suspected cycle still exists before a transaction is aborted.
 struct Confirmer {
     store_id: StoreId,
     pd: Arc<dyn PdClient>,
@@ -394,7 +397,7 @@ struct Confirmer {
     clients: HashMap<StoreId, DeadlockClient<Channel>>,
 }
 
-/// Waits seen on all stores that existed at one moment.
+/// Wait-for edges from all stores that existed at the same instant.
 type Seen = std::collections::HashSet<(u64, u64, Bytes)>;
 
 impl Confirmer {
@@ -405,7 +408,7 @@ impl Confirmer {
                 count = suspects.recv_many(&mut batch, SUSPECTS_MAX) => if count == 0 { return },
                 _ = stop.wait_for(|stop| *stop) => return,
             }
-            // The wait that closes the circle has only begun; see `look`.
+            // The edge that closes the cycle is too recent to be counted yet; see `collect_edges`.
             tokio::time::sleep(SETTLE).await;
             let seen = self.look().await;
             let mut doubtful = Vec::new();
@@ -425,7 +428,7 @@ impl Confirmer {
         }
     }
 
-    /// The waits of all stores that exist now, at the beginning of this call.
+    /// Returns the waits on all stores that already existed when this call began.
     async fn look(&mut self) -> Seen {
         let begun = Instant::now();
         let mut seen = Seen::new();
@@ -452,14 +455,14 @@ impl Confirmer {
         for (store_id, answer) in futures::future::join_all(asked).await {
             match answer {
                 Some(entries) => take(entries),
-                // It may come back at another address.
+                // The store may come back at a different address.
                 None => drop(self.clients.remove(&store_id)),
             }
         }
         seen
     }
 
-    /// Ends the wait if its circle is there. `false` when that is not sure.
+    /// Aborts the wait if its whole cycle is in `edges`. Returns false if the cycle is not confirmed.
     fn judge(&self, suspect: &DeadlockResponse, seen: &Seen) -> bool {
         let Some(entry) = &suspect.entry else { return true };
         let is_there = |e: &WaitForEntry| seen.contains(&(e.txn, e.wait_for_txn, e.key.clone()));
@@ -478,7 +481,7 @@ impl Confirmer {
             tracing::debug!(
                 txn = entry.txn,
                 waits_for = entry.wait_for_txn,
-                "a deadlock over several stores"
+                "cross-store deadlock detected"
             );
         }
         true
@@ -513,7 +516,7 @@ mod tests {
         assert_eq!(chain, [(10, 20, &b"a"[..]), (20, 30, &b"b"[..])]);
         assert_eq!((&found.deadlock_key[..], found.deadlock_key_hash), (&b"b"[..], key_hash(b"b")));
         assert!(told(1, request(CleanUpWaitFor, 10, 20, "a")).is_none());
-        assert!(told(3, request(Detect, 30, 10, "c")).is_none(), "the circle is open");
+        assert!(told(3, request(Detect, 30, 10, "c")).is_none(), "the cycle is broken");
         assert!(told(1, request(Detect, 10, 20, "a")).is_some());
         told(3, request(CleanUp, 30, 0, ""));
         assert!(told(1, request(Detect, 10, 20, "a")).is_none());

@@ -1,4 +1,4 @@
-//! The gRPC side of [`Service`].
+//! gRPC bindings for [`Service`].
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -17,10 +17,10 @@ use super::batch_commands;
 use super::import::ImportService;
 use super::service::Service;
 
-/// Largest request in bytes: one BatchCommands message carries up to 128 requests.
+/// Maximum request size in bytes. One `BatchCommands` message carries up to 128 requests.
 const MESSAGE_SIZE_BYTES_MAX: usize = 256 << 20;
 
-/// Who may call what. What is not named is for the cluster's own processes.
+/// Access policy of the gRPC port. Methods that are not listed are restricted to cluster nodes.
 pub(super) const DOOR: Door = Door { certificates: Certificates::Required, role_for };
 
 fn role_for(path: &str) -> Role {
@@ -41,14 +41,26 @@ fn role_for(path: &str) -> Role {
     }
 }
 
-/// Where raft messages and snapshots of other stores go.
+/// Handler for Raft messages and snapshots from other stores.
 #[tonic::async_trait]
 pub trait RaftReceiver: Send + Sync + 'static {
-    /// Takes messages until the stream ends.
+    /// Receives messages until the stream ends.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the stream breaks.
     async fn raft(&self, messages: Streaming<RaftMessage>) -> Result<Done, Status>;
-    /// Takes batches of messages until the stream ends.
+    /// Receives batches of messages until the stream ends.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the stream breaks.
     async fn batch_raft(&self, messages: Streaming<BatchRaftMessage>) -> Result<Done, Status>;
-    /// Takes one snapshot.
+    /// Receives one snapshot.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the stream breaks or the snapshot is invalid or incomplete.
     async fn snapshot(&self, chunks: Streaming<SnapshotChunk>) -> Result<Done, Status>;
 }
 
@@ -60,7 +72,7 @@ pub struct GrpcService {
 }
 
 impl GrpcService {
-    /// Ready to be added to a tonic server.
+    /// Builds the TiKV service for a tonic server.
     #[must_use]
     pub fn server(service: Service, raft: Arc<dyn RaftReceiver>) -> TikvServer<GrpcService> {
         TikvServer::new(GrpcService { service, raft })
@@ -68,14 +80,14 @@ impl GrpcService {
             .max_encoding_message_size(usize::MAX)
     }
 
-    /// What takes table files, ready to be added to a tonic server.
+    /// Builds the SST import service for a tonic server.
     #[must_use]
     pub fn imports(service: Service) -> ImportSstServer<ImportService> {
         ImportSstServer::new(ImportService(service)).max_decoding_message_size(MESSAGE_SIZE_BYTES_MAX)
     }
 }
 
-/// Refuses requests meant for another cluster.
+/// Rejects requests addressed to another cluster.
 pub(super) fn check_cluster(service: &Service, ctx: Option<&kvrpcpb::Context>) -> Result<(), Status> {
     let (asked, own) = (ctx.map_or(0, |c| c.cluster_id), service.cluster_id());
     if asked != 0 && own != 0 && asked != own {

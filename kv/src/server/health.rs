@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use tokio_stream::wrappers::WatchStream;
 use tonic::{Request, Response, Status};
 
-/// Whether the store serves. Cheap to clone.
+/// Reports whether the store is serving. Cheap to clone.
 #[derive(Clone)]
 pub struct HealthService {
     serving: Arc<watch::Sender<bool>>,
@@ -25,7 +25,7 @@ impl Default for HealthService {
 }
 
 impl HealthService {
-    /// Tells from now on whether the store serves.
+    /// Sets the reported serving status.
     pub fn set_serving(&self, serving: bool) {
         self.serving.send_replace(serving);
     }

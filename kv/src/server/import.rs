@@ -1,4 +1,4 @@
-//! The gRPC side of [`Importer`].
+//! gRPC bindings for SST import (`ImportSST`).
 
 use rutile_proto::import_sstpb::import_sst_server::ImportSst;
 use rutile_proto::import_sstpb::write_request::Chunk;
@@ -11,10 +11,10 @@ use tonic::{Request, Response, Status, Streaming};
 use super::grpc::check_cluster;
 use super::service::Service;
 
-/// Batches that wait to be written.
+/// Maximum number of received batches waiting to be written.
 const BATCHES_AHEAD: usize = 4;
 
-/// [`Service`]'s imports as a tonic service.
+/// The import RPCs of [`Service`] as a tonic service.
 #[derive(Clone)]
 pub struct ImportService(pub(super) Service);
 
@@ -29,7 +29,7 @@ impl ImportSst for ImportService {
         check_cluster(&self.0, head.context.as_ref())?;
         let priority = head.context.as_ref().map_or(CommandPri::Normal, Context::priority);
         let Some(Chunk::Meta(meta)) = head.chunk else {
-            return Err(Status::invalid_argument("a file begins with its description"));
+            return Err(Status::invalid_argument("the first message must contain the SST metadata"));
         };
         let (tx, mut rx) = tokio::sync::mpsc::channel(BATCHES_AHEAD);
         let service = self.0.clone();
@@ -49,7 +49,7 @@ impl ImportSst for ImportService {
                     complete = true;
                     break;
                 }
-                // What has come so far makes files that nobody will name.
+                // The files written so far will never be referenced and are cleaned up later.
                 Err(_) => break,
             }
         }
@@ -57,7 +57,7 @@ impl ImportSst for ImportService {
         let response = writer.await.map_err(|e| Status::internal(e.to_string()))?;
         match complete || response.error.is_some() {
             true => Ok(Response::new(response)),
-            false => Err(Status::invalid_argument("a file's pairs did not come to their end")),
+            false => Err(Status::invalid_argument("the write stream ended prematurely")),
         }
     }
 

@@ -1,4 +1,5 @@
-//! Which keys are in use: an even sample of the requests, of bounded size. Whenever it is full, half of it goes and half as many are taken.
+//! A bounded, uniform sample of the keys that requests access. Whenever the sample is full, half of it is
+//! discarded and the sampling rate is halved.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -8,29 +9,29 @@ use rutile_proto::kvrpcpb::KeySample;
 
 const SAMPLES_MAX: usize = 2048;
 const KEY_BYTES_MAX: usize = 40;
-/// Keys of one request that stand for all of them.
+/// Maximum number of keys sampled from one request.
 const KEYS_MAX: usize = 4;
 
-/// What a request does with its keys.
+/// The kind of access to a key.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Use {
+pub enum KeyAccess {
     Read,
     Write,
 }
 
-/// The sample of a store.
+/// The key sampler of a store.
 #[derive(Default)]
 pub struct KeySamples {
-    /// So many requests are left out for each that is taken; one less than a power of two.
+    /// Number of requests skipped per sampled request; one less than a power of two.
     left_out: AtomicU64,
     samples: Mutex<Vec<KeySample>>,
 }
 
 impl KeySamples {
-    /// A request has come.
-    pub fn note<'a>(
+    /// Records the keys of a request.
+    pub fn record<'a>(
         &self,
-        used: Use,
+        used: KeyAccess,
         keys: impl IntoIterator<Item = &'a Bytes, IntoIter: ExactSizeIterator>,
     ) {
         if rand::random::<u64>() & self.left_out.load(Ordering::Relaxed) != 0 {
@@ -38,7 +39,7 @@ impl KeySamples {
         }
         let keys = keys.into_iter();
         let step = keys.len().div_ceil(KEYS_MAX).max(1);
-        let (reads, writes) = if used == Use::Read { (step as u64, 0) } else { (0, step as u64) };
+        let (reads, writes) = if used == KeyAccess::Read { (step as u64, 0) } else { (0, step as u64) };
         let mut samples = self.samples.lock();
         for key in keys.skip(rand::random_range(0..step)).step_by(step) {
             samples.push(KeySample {
@@ -53,7 +54,7 @@ impl KeySamples {
         }
     }
 
-    /// Gives the sample, and begins anew.
+    /// Returns the weighted samples and resets the sampler.
     pub fn take(&self) -> Vec<KeySample> {
         let mut samples = self.samples.lock();
         let each = self.left_out.swap(0, Ordering::Relaxed) + 1;
@@ -76,7 +77,7 @@ mod tests {
     fn few_samples_stand_for_many_requests() {
         let (samples, key) = (KeySamples::default(), Bytes::from("k"));
         for _ in 0..100_000 {
-            samples.note(Use::Write, [&key; 10]);
+            samples.record(KeyAccess::Write, [&key; 10]);
         }
         let taken = samples.take();
         let writes: u64 = taken.iter().map(|sample| sample.writes).sum();

@@ -1,4 +1,4 @@
-//! The store as a process: its service, its ports, its start and stop order.
+//! The store server: gRPC services, listeners, and the startup and shutdown sequence.
 
 pub mod batch_commands;
 pub mod deadlock;

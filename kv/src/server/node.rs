@@ -1,8 +1,19 @@
-//! Start and stop order of a store.
+//! Startup and shutdown of a store.
 //!
-//! Start: lock the directory → open and verify the raft logs → open and verify the table files → identity and bootstrap →
-//! register with the placement driver → raft threads (single-voter regions lead when this is done) → bounds of the keyspace DEFAULT → ports.
-//! Stop: leaders are handed over, if others stay → ports → raft threads → flush → close the raft logs, with a note that they are complete.
+//! Startup:
+//!
+//! 1. Lock the data directory.
+//! 2. Open and verify the Raft logs, then the SST files.
+//! 3. Load the store's identity, bootstrap the cluster if necessary, and register with PD.
+//! 4. Start the Raft threads. Single-voter regions have leaders after this step.
+//! 5. Split at the boundaries of the DEFAULT keyspace.
+//! 6. Open the listeners.
+//!
+//! Shutdown:
+//!
+//! 1. Transfer leaders, if other stores remain.
+//! 2. Close the listeners and stop the Raft threads.
+//! 3. Flush the engine, and close the Raft logs with a clean-shutdown marker.
 
 use std::fs::File;
 use std::net::SocketAddr;
@@ -43,37 +54,37 @@ use crate::raftstore::store::{bootstrap, recover};
 use crate::raftstore::{RaftKv, RaftStore, StoreOptions};
 use crate::txn::gc::{GcWorker, garbage_rule};
 
-/// How long open requests may take to end when the store stops.
+/// Time that in-flight requests get to finish at shutdown.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a start waits for the placement driver to hear of the regions led here.
+/// Maximum time that startup waits for PD to learn of the locally led regions.
 const KNOWN_TIMEOUT: Duration = Duration::from_millis(500);
 const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(5);
 const HAND_OVER_POLL: Duration = Duration::from_millis(50);
-/// After so many, another peer is asked.
+/// Number of transfer attempts before another target peer is tried.
 const HAND_OVER_ROUNDS: usize = 10;
 const KNOWN_POLL: Duration = Duration::from_millis(2);
 
-/// Why a store cannot start or serve; one line for the user.
+/// An error that prevents a store from starting or serving. Displays as one line for the user.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// See the text.
+    /// The configuration is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// See the engine's error.
+    /// A storage engine error.
     #[error(transparent)]
     Engine(#[from] engine::Error),
-    /// See the bootstrap's error.
+    /// A bootstrap error.
     #[error(transparent)]
     Bootstrap(#[from] bootstrap::Error),
-    /// See the placement driver's error.
+    /// A PD error.
     #[error(transparent)]
     Pd(#[from] pd_client::Error),
-    /// A port cannot be used.
+    /// A listener cannot be used.
     #[error("cannot listen on {addr}: {source}")]
     Listen {
-        /// The address asked for.
+        /// The configured address.
         addr: String,
-        /// Why not.
+        /// The underlying I/O error.
         source: std::io::Error,
     },
 }
@@ -95,11 +106,11 @@ pub struct Node {
     health: HealthService,
     failed: watch::Receiver<Option<String>>,
     ports: Mutex<Ports>,
-    /// Locked as long as this node lives.
+    /// The data directory lock, held for the node's lifetime.
     _lock: File,
 }
 
-/// What is open on disk, before anything runs.
+/// The opened on-disk state of a store, before any thread starts.
 struct Disk {
     lock: File,
     raft_log: RaftLog,
@@ -114,13 +125,17 @@ impl Disk {
         let raft_log = RaftLog::open(&dir.join("raft"), &config.raft_log)?;
         let engine = Engine::open(&dir.join("db"), &config.engine)?;
         if !engine.verify(config.engine.verify_at_start_max.bytes())? {
-            tracing::debug!("table files are verified as they are read: they are too large to read at start");
+            tracing::debug!("skipping SST verification at startup because of the data size; files are verified when read");
         }
         Ok(Self { lock, raft_log, engine })
     }
 }
 
 /// Lets the stopped store in a directory go on without all others but `survivors`: see [`crate::raftstore::store::recover`].
+///
+/// # Errors
+///
+/// Fails if the directory is locked or unreadable, or the store cannot be recovered.
 pub async fn recover(config: &Config, survivors: &[StoreId]) -> Result<recover::Recovered, Error> {
     let Disk { lock: _lock, raft_log, engine } = Disk::open(config)?;
     let recovered = recover::recover(&config.raft, &engine, &raft_log, survivors).await?;
@@ -137,7 +152,12 @@ fn lock_dir(dir: &Path) -> Result<File, engine::Error> {
 }
 
 impl Node {
-    /// Starts a store on its data directory. No port is open yet.
+    /// Starts a store on its data directory, without opening any listener.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the configuration is invalid, the directory is locked, corrupt or from another cluster, or a
+    /// PD request fails.
     pub async fn start(config: Config, pd: Arc<dyn PdClient>) -> Result<Self, Error> {
         config.validate()?;
         let opening = config.clone();
@@ -159,9 +179,10 @@ impl Node {
             transport: Arc::new(GrpcTransport::new(Arc::clone(&pd))),
             start_time_s: start_time_s as u32,
         };
-        // Before the threads start: their heartbeats are refused for a store that nobody knows.
+        // Register before the threads start, because PD rejects heartbeats from unknown stores.
         pd.put_store(meta).await?;
-        // Before a checksum is computed: compactions of an earlier run may have dropped so much.
+        // Set before any checksum is computed, because compactions in an earlier run may have dropped
+        // versions up to this point.
         let safe_point = pd.gc_safe_point().await?;
         engine.set_garbage_rule(garbage_rule(safe_point));
         let raft = RaftStore::start(options).await?;
@@ -217,31 +238,35 @@ impl Node {
         })
     }
 
-    /// The RPCs, for callers in this process.
+    /// Returns the RPC service, for in-process callers.
     #[must_use]
     pub fn service(&self) -> Service {
         self.service.clone()
     }
 
-    /// The replication beneath.
+    /// Returns the replication layer.
     #[must_use]
     pub fn raft(&self) -> &Arc<RaftStore> {
         &self.raft
     }
 
-    /// The id of this store.
+    /// Returns the ID of this store.
     #[must_use]
     pub fn store_id(&self) -> StoreId {
         self.raft.store_id()
     }
 
-    /// The cluster that this store belongs to.
+    /// Returns the ID of the cluster that this store belongs to.
     #[must_use]
     pub fn cluster_id(&self) -> u64 {
         self.cluster_id
     }
 
     /// Serves gRPC on a listener until the node stops.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `Listen` if the listener's local address cannot be read.
     pub fn serve_grpc(&self, listener: TcpListener) -> Result<SocketAddr, Error> {
         let receiver =
             Arc::new(Receiver { raft: Arc::clone(&self.raft), stop: self.ports.lock().stop.subscribe() });
@@ -258,6 +283,10 @@ impl Node {
     }
 
     /// Serves HTTP on a listener until the node stops.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `Listen` if the listener's local address cannot be read.
     pub fn serve_status(&self, listener: TcpListener) -> Result<SocketAddr, Error> {
         let router = status::router(self.config.clone(), self.cluster_id, Arc::clone(&self.raft));
         self.serve(listener, &self.config.status_addr, router, status::DOOR)
@@ -279,13 +308,14 @@ impl Node {
         Ok(addr)
     }
 
-    /// Before a planned stop: lets other stores lead, so that clients wait for no election and lose no lock.
+    /// Transfers leadership to other stores before a planned shutdown, so that clients neither wait for
+    /// elections nor lose locks.
     pub async fn hand_over(&self) {
         let deadline = Instant::now() + HAND_OVER_TIMEOUT;
         for round in 0.. {
             let successors = self.raft.successors(round / HAND_OVER_ROUNDS);
             if successors.is_empty() || Instant::now() > deadline {
-                return tracing::info!(left = successors.len(), "leaders are handed over");
+                return tracing::info!(remaining = successors.len(), "leader transfer finished");
             }
             futures::future::join_all(
                 successors.iter().map(|(region, peer)| self.raft.hand_over(region, *peer)),
@@ -295,7 +325,7 @@ impl Node {
         }
     }
 
-    /// Ends when the store has failed (corruption or I/O) and must be stopped; says why.
+    /// Waits until the store fails (corruption or an I/O error) and must be stopped. Returns the reason.
     pub async fn failed(&self) -> String {
         let mut failed = self.failed.clone();
         match failed.wait_for(Option::is_some).await {
@@ -304,7 +334,7 @@ impl Node {
         }
     }
 
-    /// Stops in order and leaves everything on disk. Safe to call twice.
+    /// Shuts down in order and persists all state. Safe to call twice.
     pub async fn shutdown(&self) {
         self.health.set_serving(false);
         let tasks = {
@@ -331,7 +361,8 @@ impl Node {
     }
 }
 
-/// Clients find regions through the placement driver: waits until it knows who leads, but not for long.
+/// Waits briefly until PD knows the leaders of the locally led regions, because clients locate regions
+/// through PD.
 async fn wait_until_known(raft: &RaftStore, pd: &dyn PdClient) {
     let deadline = Instant::now() + KNOWN_TIMEOUT;
     for (region, _) in raft.regions().into_iter().filter(|(_, leads)| *leads) {
@@ -360,14 +391,14 @@ fn store_meta(config: &Config, store_id: StoreId, start_timestamp: i64) -> metap
     }
 }
 
-/// Takes raft messages of other stores.
+/// Passes Raft messages and snapshots from other stores to the raftstore.
 struct Receiver {
     raft: Arc<RaftStore>,
     stop: watch::Receiver<bool>,
 }
 
 impl Receiver {
-    /// The next message of a stream; `None` at its end or when this store stops.
+    /// Returns the next message of a stream, or `None` when it ends or this store stops.
     async fn next<T>(&self, stream: &mut Streaming<T>) -> Result<Option<T>, Status> {
         let mut stop = self.stop.clone();
         tokio::select! {
@@ -395,7 +426,7 @@ impl RaftReceiver for Receiver {
 
     async fn snapshot(&self, mut chunks: Streaming<SnapshotChunk>) -> Result<Done, Status> {
         let head = self.next(&mut chunks).await?.and_then(|chunk| chunk.message);
-        let head = head.ok_or_else(|| Status::invalid_argument("a snapshot begins with its message"))?;
+        let head = head.ok_or_else(|| Status::invalid_argument("the first snapshot chunk must contain the raft message"))?;
         let (tx, mut rx) = tokio::sync::mpsc::channel(4);
         let router = self.raft.router();
         let writer = tokio::task::spawn_blocking(move || {

@@ -1,7 +1,8 @@
-//! Raft messages and snapshots to other stores, over gRPC.
+//! gRPC transport for Raft messages and snapshots.
 //!
-//! One task per store: it looks up the address, keeps one stream open and sends what has queued up as one batch. A full queue and a
-//! broken stream drop messages: raft is told that the peer cannot be reached and sends again what matters.
+//! One task per destination store resolves its address, keeps one stream open and sends queued messages in
+//! batches. Messages are dropped when the queue is full or the stream breaks; Raft is then told that the peer
+//! is unreachable and resends what it needs.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -22,20 +23,20 @@ use crate::metrics;
 use crate::pd_client::PdClient;
 use crate::raftstore::{RaftRouter, SnapshotSource, Transport};
 
-/// Messages waiting for one store, at most.
+/// Maximum number of messages queued for one store.
 const QUEUE_MAX: usize = 8192;
-/// Messages and bytes in one batch.
+/// Maximum number of messages in one batch.
 const BATCH_MAX: usize = 256;
 const BATCH_SIZE_BYTES: usize = 4 << 20;
-/// Batches handed to one stream and not taken by the network yet.
+/// Maximum number of batches buffered in one stream.
 const BATCHES_IN_FLIGHT_MAX: usize = 16;
-/// Snapshots sent at the same time.
+/// Maximum number of snapshots sent concurrently.
 const SNAPSHOTS_MAX: usize = 8;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const KEEP_ALIVE: Duration = Duration::from_secs(1);
 const RETRY: Duration = Duration::from_millis(300);
 
-/// To the other stores of a cluster. Cheap to clone.
+/// The Raft transport to the other stores of a cluster. Cheap to clone.
 #[derive(Clone)]
 pub struct GrpcTransport {
     inner: Arc<Inner>,
@@ -55,7 +56,8 @@ struct Connection {
 }
 
 impl GrpcTransport {
-    /// Addresses come from the placement driver. Must be called within a tokio runtime, in which the messages are sent.
+    /// Creates a transport that resolves addresses through PD. Must be called within the tokio runtime that
+    /// will send the messages.
     #[must_use]
     pub fn new(pd: Arc<dyn PdClient>) -> Self {
         let inner = Inner {
@@ -116,7 +118,7 @@ impl Transport for GrpcTransport {
                     metrics::SNAPSHOTS_SENT.inc();
                     tracing::info!(%region_id, %store_id, ms = start.elapsed().as_millis(), "snapshot sent");
                 }
-                Err(error) => tracing::warn!(%region_id, %store_id, %error, "a snapshot was not sent"),
+                Err(error) => tracing::warn!(%region_id, %store_id, %error, "failed to send a snapshot"),
             }
             router.snapshot_sent(region_id, peer_id, sent.is_ok());
             drop(permit);
@@ -142,7 +144,7 @@ async fn dial(pd: &dyn PdClient, store_id: StoreId) -> Result<TikvClient<Channel
     Ok(TikvClient::new(endpoint.dial_lazy()))
 }
 
-/// The task of one store.
+/// The task that sends messages to one store.
 struct Sender {
     store_id: StoreId,
     pd: Arc<dyn PdClient>,
@@ -151,11 +153,11 @@ struct Sender {
 }
 
 impl Sender {
-    /// Runs until the transport is gone.
+    /// Runs until the transport is dropped.
     async fn run(mut self) {
         let mut reported = false;
         loop {
-            // Nothing to say: no connection is needed.
+            // Connect only when there is a message to send.
             let Some(first) = self.messages.recv().await else { return };
             let ended = match dial(&*self.pd, self.store_id).await {
                 Ok(client) => {
@@ -171,7 +173,7 @@ impl Sender {
                 Ok(()) => return,
                 Err(error) if !reported => {
                     reported = true;
-                    tracing::info!(store_id = %self.store_id, %error, "no stream to a store");
+                    tracing::info!(store_id = %self.store_id, %error, "raft stream to a store failed");
                 }
                 Err(_) => {}
             }
@@ -180,7 +182,7 @@ impl Sender {
         }
     }
 
-    /// Sends over one stream until it breaks. `Ok` when the transport is gone.
+    /// Sends over one stream until it breaks. Returns `Ok` when the transport is dropped.
     async fn stream(&mut self, mut client: TikvClient<Channel>, first: RaftMessage) -> Result<(), String> {
         let (batches, rx) = mpsc::channel::<BatchRaftMessage>(BATCHES_IN_FLIGHT_MAX);
         let mut answer = tokio::spawn(async move { client.batch_raft(ReceiverStream::new(rx)).await });
@@ -207,7 +209,7 @@ impl Sender {
         }
     }
 
-    /// What has queued up.
+    /// Builds a batch from `first` and the queued messages.
     fn batch(&mut self, first: RaftMessage) -> BatchRaftMessage {
         let mut size = first.message.len();
         let mut msgs = vec![first];
@@ -226,7 +228,7 @@ impl Sender {
         }
     }
 
-    /// Messages for a store that is away are of no use once it is back.
+    /// Drops messages for `duration`, because they would be stale by the time the store is back.
     async fn drop_for(&mut self, span: Duration) {
         let until = tokio::time::Instant::now() + span;
         while let Ok(Some(message)) = tokio::time::timeout_at(until, self.messages.recv()).await {
@@ -246,7 +248,7 @@ fn broken(ended: Ended) -> String {
     }
 }
 
-/// Sends a snapshot's chunks as fast as they are taken.
+/// Streams a snapshot's chunks as fast as the receiver accepts them.
 async fn send_snapshot(
     pd: Arc<dyn PdClient>,
     store_id: StoreId,

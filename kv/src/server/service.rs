@@ -1,6 +1,7 @@
-//! The service of a store: one function per RPC. None of them fails; errors are inside the responses.
+//! The RPC service of a store, with one method per RPC. The methods never fail; errors are returned inside
+//! the responses.
 //!
-//! Callers in the same process use these functions directly; [`super::grpc`] puts them on the wire.
+//! In-process callers use these methods directly, and the `grpc` module exposes them over the network.
 
 use std::sync::Arc;
 
@@ -12,7 +13,7 @@ use rutile_proto::kvrpcpb::*;
 use rutile_proto::{coprocessor, errorpb, key};
 
 use super::import::failed;
-use super::key_samples::{KeySamples, Use};
+use super::key_samples::{KeyAccess, KeySamples};
 use crate::copr::Endpoint;
 use crate::import::Importer;
 use crate::pd_client::PdClient;
@@ -39,7 +40,7 @@ macro_rules! transactional {
     ($($(#[$doc:meta])* $name:ident($request:ty) -> $response:ident = $verb:ident $(reads $key:ident)?;)*) => {$(
         $(#[$doc])*
         pub async fn $name(&self, req: $request) -> $response {
-            $(self.0.samples.note(Use::Read, [&req.$key]);)?
+            $(self.0.samples.record(KeyAccess::Read, [&req.$key]);)?
             match self.0.scheduler.$verb(&req).await {
                 Ok(response) => response,
                 Err(e) => match e.split() {
@@ -51,7 +52,7 @@ macro_rules! transactional {
     )*};
 }
 
-/// The response of a failed transactional command with an `errors` list.
+/// Builds the error response of a transactional command that has an `errors` list.
 macro_rules! with_errors {
     ($response:ident, $error:expr) => {
         match $error.split() {
@@ -61,7 +62,7 @@ macro_rules! with_errors {
     };
 }
 
-/// The response of a failed command with a text `error`.
+/// Builds the error response of a command that has a string `error` field.
 macro_rules! with_text {
     ($response:ident, $error:expr) => {
         match $error {
@@ -84,13 +85,13 @@ fn text_of(error: txn::Error) -> Result<String, errorpb::Error> {
 }
 
 impl Service {
-    /// The service over replication; fresh timestamps come from the placement driver.
+    /// Creates the service on top of `raft`, with timestamps from PD.
     #[must_use]
     pub fn new(raft: Arc<dyn RaftKv>, pd: Arc<dyn PdClient>, cluster_id: u64) -> Self {
         Self::with_timestamps(raft, Arc::new(PdTimestamps(pd)), cluster_id)
     }
 
-    /// The same with timestamps of another source.
+    /// Creates the service with a custom timestamp source.
     #[must_use]
     pub fn with_timestamps(
         raft: Arc<dyn RaftKv>,
@@ -115,20 +116,20 @@ impl Service {
         self
     }
 
-    /// Adds what takes table files; call before the service is cloned.
+    /// Adds the SST importer; call before the service is cloned.
     #[must_use]
     pub fn with_importer(mut self, importer: Importer) -> Self {
         Arc::make_mut(&mut self.0).importer = Some(importer);
         self
     }
 
-    /// The cluster that the store belongs to; 0 when unknown.
+    /// Returns the store's cluster ID, or 0 if it is unknown.
     #[must_use]
     pub fn cluster_id(&self) -> u64 {
         self.0.cluster_id
     }
 
-    /// What runs the transactional commands.
+    /// Returns the transaction scheduler.
     #[must_use]
     pub fn scheduler(&self) -> &Scheduler {
         &self.0.scheduler
@@ -139,31 +140,31 @@ impl Service {
     }
 
     transactional! {
-        /// One key at one timestamp.
+        /// Reads one key at a timestamp.
         kv_get(GetRequest) -> GetResponse = get reads key;
-        /// A sorted file of a range.
+        /// Exports a key range as a sorted file.
         export(ExportRequest) -> ExportResponse = export;
-        /// Second phase of a commit.
+        /// Commits prewritten keys (the second phase of two-phase commit).
         kv_commit(CommitRequest) -> CommitResponse = commit;
-        /// Rolls keys of a transaction back.
+        /// Rolls back keys of a transaction.
         kv_batch_rollback(BatchRollbackRequest) -> BatchRollbackResponse = batch_rollback;
-        /// Rolls one key back when its lock is expired.
+        /// Rolls back one key if its lock has expired.
         kv_cleanup(CleanupRequest) -> CleanupResponse = cleanup;
-        /// The fate of a transaction by its primary key.
+        /// Returns the status of a transaction, determined from its primary key.
         kv_check_txn_status(CheckTxnStatusRequest) -> CheckTxnStatusResponse = check_txn_status;
-        /// Whether an async-commit transaction prewrote these keys.
+        /// Checks whether an async-commit transaction prewrote these keys.
         kv_check_secondary_locks(CheckSecondaryLocksRequest) -> CheckSecondaryLocksResponse = check_secondary_locks;
-        /// Keeps a transaction alive.
+        /// Extends the TTL of a transaction's primary lock.
         kv_txn_heart_beat(TxnHeartBeatRequest) -> TxnHeartBeatResponse = txn_heart_beat;
-        /// The locks of old transactions.
+        /// Scans the locks of old transactions.
         kv_scan_lock(ScanLockRequest) -> ScanLockResponse = scan_lock;
-        /// Finishes locks of transactions whose fate is known.
+        /// Commits or rolls back the locks of transactions whose status is known.
         kv_resolve_lock(ResolveLockRequest) -> ResolveLockResponse = resolve_lock;
     }
 
-    /// Several keys at one timestamp.
+    /// Reads several keys at one timestamp.
     pub async fn kv_batch_get(&self, req: BatchGetRequest) -> BatchGetResponse {
-        self.0.samples.note(Use::Read, &req.keys);
+        self.0.samples.record(KeyAccess::Read, &req.keys);
         match self.0.scheduler.batch_get(&req).await {
             Ok(response) => response,
             Err(e) => match e.split() {
@@ -176,9 +177,9 @@ impl Service {
         }
     }
 
-    /// A range at one timestamp.
+    /// Scans a range at a timestamp.
     pub async fn kv_scan(&self, req: ScanRequest) -> ScanResponse {
-        self.0.samples.note(Use::Read, [&req.start_key]);
+        self.0.samples.record(KeyAccess::Read, [&req.start_key]);
         match self.0.scheduler.scan(&req).await {
             Ok(response) => response,
             Err(e) => match e.split() {
@@ -191,16 +192,16 @@ impl Service {
         }
     }
 
-    /// First phase of a commit, or all of it.
+    /// Prewrites keys (the first phase of two-phase commit), or commits them with 1PC.
     pub async fn kv_prewrite(&self, req: PrewriteRequest) -> PrewriteResponse {
-        self.0.samples.note(Use::Write, req.mutations.iter().map(|mutation| &mutation.key));
+        self.0.samples.record(KeyAccess::Write, req.mutations.iter().map(|mutation| &mutation.key));
         match self.0.scheduler.prewrite(req).await {
             Ok(response) => response,
             Err(e) => with_errors!(PrewriteResponse, e),
         }
     }
 
-    /// Locks keys until the transaction ends.
+    /// Acquires pessimistic locks.
     pub async fn kv_pessimistic_lock(&self, req: PessimisticLockRequest) -> PessimisticLockResponse {
         match self.0.scheduler.pessimistic_lock(req).await {
             Ok(response) => response,
@@ -208,7 +209,7 @@ impl Service {
         }
     }
 
-    /// Gives pessimistic locks back.
+    /// Releases pessimistic locks.
     pub async fn kv_pessimistic_rollback(
         &self,
         req: PessimisticRollbackRequest,
@@ -230,7 +231,7 @@ impl Service {
         }
     }
 
-    /// Everything stored under one key.
+    /// Returns all MVCC records of one key.
     pub async fn mvcc_get_by_key(&self, req: MvccGetByKeyRequest) -> MvccGetByKeyResponse {
         match self.0.scheduler.mvcc_get_by_key(&req).await {
             Ok(response) => response,
@@ -282,7 +283,7 @@ impl Service {
 
     /// Runs a pushed-down plan.
     pub async fn coprocessor(&self, req: coprocessor::Request) -> coprocessor::Response {
-        self.0.samples.note(Use::Read, req.ranges.iter().map(|range| &range.start));
+        self.0.samples.record(KeyAccess::Read, req.ranges.iter().map(|range| &range.start));
         let tp = req.tp;
         let answer = match &self.0.coprocessor {
             Some(endpoint) => endpoint.handle(req).await,
@@ -294,14 +295,15 @@ impl Service {
         })
     }
 
-    /// Writes committed pairs of a region into table files on this store; at low priority in the background. `batches` may block.
+    /// Writes committed pairs of a region to SST files on this store. Low-priority requests run in the
+    /// background pool. `batches` may block.
     pub async fn write_files(
         &self,
         priority: CommandPri,
         meta: SstMeta,
         batches: impl Iterator<Item = WriteBatch> + Send + 'static,
     ) -> WriteResponse {
-        let Some(importer) = self.0.importer.clone() else { return failed("this store takes no files") };
+        let Some(importer) = self.0.importer.clone() else { return failed("SST import is not enabled on this store") };
         let write = move || importer.write(&meta, batches);
         let written = match priority {
             CommandPri::Low => background::run(write).await.map_err(|error| error.to_string()),
@@ -314,9 +316,9 @@ impl Service {
         }
     }
 
-    /// Has all peers of a region take in table files that their stores have.
+    /// Makes all peers of a region ingest the SST files that were written to their stores.
     pub async fn ingest(&self, req: MultiIngestRequest) -> IngestResponse {
-        // Deletions above their pairs may be forgotten by now.
+        // Below the safe point, GC may already have removed deletions that are newer than these pairs.
         let earliest = req.ssts.iter().map(|file| file.commit_ts).filter(|ts| *ts > 0).min();
         if let Some(ts) = earliest
             && let Err(error) = self.0.scheduler.check_safe_point(Timestamp(ts))
@@ -327,23 +329,23 @@ impl Service {
         }
         let done = match &self.0.importer {
             Some(importer) => importer.ingest(&req.context.unwrap_or_default(), req.ssts).await,
-            None => Err(errorpb::Error { message: "this store takes no files".into(), ..Default::default() }),
+            None => Err(errorpb::Error { message: "SST import is not enabled on this store".into(), ..Default::default() }),
         };
         IngestResponse { error: done.err(), overlapped: true, ..Default::default() }
     }
 
-    /// Coprocessor plug-ins are not supported.
+    /// Returns an error, because coprocessor plugins are not supported.
     pub async fn raw_coprocessor(&self, req: RawCoprocessorRequest) -> RawCoprocessorResponse {
         let error = format!("coprocessor plug-in \"{}\" is not there", req.copr_name);
         RawCoprocessorResponse { error, ..Default::default() }
     }
 
-    /// Up to where stale reads are served of all regions of a range.
+    /// Returns the timestamp up to which all regions in a range can serve stale reads.
     pub async fn get_store_safe_ts(&self, req: StoreSafeTsRequest) -> StoreSafeTsResponse {
         StoreSafeTsResponse { safe_ts: self.0.scheduler.store_safe_ts(&req) }
     }
 
-    /// A follower's question before it serves a read.
+    /// Returns the read index that a follower must apply before serving a read.
     pub async fn read_index(&self, req: ReadIndexRequest) -> ReadIndexResponse {
         match self.0.scheduler.read_index(&req).await {
             Ok(response) => response,
@@ -357,31 +359,31 @@ impl Service {
         }
     }
 
-    /// What leaders tell of their regions.
+    /// Confirms the leaders of regions and receives their resolved timestamps.
     pub async fn check_leader(&self, req: CheckLeaderRequest) -> CheckLeaderResponse {
         self.0.scheduler.check_leader(&req)
     }
 
-    /// Which keys were used since this was asked last.
+    /// Returns the keys sampled since the last call.
     pub async fn take_key_samples(&self, _: TakeKeySamplesRequest) -> TakeKeySamplesResponse {
         TakeKeySamplesResponse { samples: self.0.samples.take(), region_error: None }
     }
 
-    /// Who waits for whom here.
+    /// Returns the lock waits on this store.
     pub async fn get_lock_wait_info(&self, _: GetLockWaitInfoRequest) -> GetLockWaitInfoResponse {
         GetLockWaitInfoResponse { entries: self.0.scheduler.lock_wait().all(), ..Default::default() }
     }
 
-    /// A healthy store.
+    /// Reports the store as healthy.
     pub async fn get_health_feedback(&self, _: GetHealthFeedbackRequest) -> GetHealthFeedbackResponse {
         let store_id = self.raft().store_id();
         let feedback = HealthFeedback { store_id: store_id.get(), feedback_seq_no: 1, slow_score: 1 };
         GetHealthFeedbackResponse { health_feedback: Some(feedback), ..Default::default() }
     }
 
-    /// The value of a raw key.
+    /// Reads a raw key.
     pub async fn raw_get(&self, req: RawGetRequest) -> RawGetResponse {
-        self.0.samples.note(Use::Read, [&req.key]);
+        self.0.samples.record(KeyAccess::Read, [&req.key]);
         let ctx = req.context.unwrap_or_default();
         match self.0.raw.get(&ctx, &req.cf, &req.key).await {
             Ok(Some(found)) => RawGetResponse { value: found.value, ..Default::default() },
@@ -390,9 +392,9 @@ impl Service {
         }
     }
 
-    /// Several raw keys.
+    /// Reads several raw keys.
     pub async fn raw_batch_get(&self, req: RawBatchGetRequest) -> RawBatchGetResponse {
-        self.0.samples.note(Use::Read, &req.keys);
+        self.0.samples.record(KeyAccess::Read, &req.keys);
         let ctx = req.context.unwrap_or_default();
         match self.0.raw.batch_get(&ctx, &req.cf, &req.keys).await {
             Ok(pairs) => RawBatchGetResponse { pairs, ..Default::default() },
@@ -405,7 +407,7 @@ impl Service {
 
     /// Sets a raw key.
     pub async fn raw_put(&self, req: RawPutRequest) -> RawPutResponse {
-        self.0.samples.note(Use::Write, [&req.key]);
+        self.0.samples.record(KeyAccess::Write, [&req.key]);
         let ctx = req.context.unwrap_or_default();
         match self.0.raw.put(&ctx, &req.cf, [(req.key, req.value, req.ttl)], req.for_cas).await {
             Ok(()) => RawPutResponse::default(),
@@ -413,10 +415,10 @@ impl Service {
         }
     }
 
-    /// Sets several raw keys together.
+    /// Sets several raw keys atomically.
     #[allow(deprecated)]
     pub async fn raw_batch_put(&self, req: RawBatchPutRequest) -> RawBatchPutResponse {
-        self.0.samples.note(Use::Write, req.pairs.iter().map(|pair| &pair.key));
+        self.0.samples.record(KeyAccess::Write, req.pairs.iter().map(|pair| &pair.key));
         let ctx = req.context.unwrap_or_default();
         let (count, ttls, ttl) = (req.pairs.len(), req.ttls, req.ttl);
         if ttls.len() > 1 && ttls.len() != count {
@@ -445,7 +447,7 @@ impl Service {
         }
     }
 
-    /// Removes several raw keys together.
+    /// Removes several raw keys atomically.
     pub async fn raw_batch_delete(&self, req: RawBatchDeleteRequest) -> RawBatchDeleteResponse {
         let ctx = req.context.unwrap_or_default();
         match self.0.raw.delete(&ctx, &req.cf, &req.keys, req.for_cas).await {
@@ -463,9 +465,9 @@ impl Service {
         }
     }
 
-    /// A range of raw keys.
+    /// Scans a range of raw keys.
     pub async fn raw_scan(&self, req: RawScanRequest) -> RawScanResponse {
-        self.0.samples.note(Use::Read, [&req.start_key]);
+        self.0.samples.record(KeyAccess::Read, [&req.start_key]);
         match self.0.raw.scan(&req).await {
             Ok(kvs) => RawScanResponse { kvs, ..Default::default() },
             Err(raw::Error::Region(e)) => RawScanResponse { region_error: Some(*e), ..Default::default() },
@@ -473,7 +475,7 @@ impl Service {
         }
     }
 
-    /// Several ranges of raw keys.
+    /// Scans several ranges of raw keys.
     pub async fn raw_batch_scan(&self, req: RawBatchScanRequest) -> RawBatchScanResponse {
         match self.0.raw.batch_scan(&req).await {
             Ok(kvs) => RawBatchScanResponse { kvs, ..Default::default() },
@@ -484,7 +486,7 @@ impl Service {
         }
     }
 
-    /// Seconds a raw key has left; 0 without TTL.
+    /// Returns the remaining TTL of a raw key in seconds, or 0 if it has none.
     pub async fn raw_get_key_ttl(&self, req: RawGetKeyTtlRequest) -> RawGetKeyTtlResponse {
         let ctx = req.context.unwrap_or_default();
         match self.0.raw.get(&ctx, &req.cf, &req.key).await {
@@ -498,9 +500,9 @@ impl Service {
         }
     }
 
-    /// Compare and swap.
+    /// Atomically compares and swaps the value of a raw key.
     pub async fn raw_compare_and_swap(&self, req: RawCasRequest) -> RawCasResponse {
-        self.0.samples.note(Use::Write, [&req.key]);
+        self.0.samples.record(KeyAccess::Write, [&req.key]);
         match self.0.raw.compare_and_swap(&req).await {
             Ok((succeed, before)) => RawCasResponse {
                 succeed,
@@ -512,7 +514,7 @@ impl Service {
         }
     }
 
-    /// Checksum over ranges of raw keys.
+    /// Computes a checksum over ranges of raw keys.
     pub async fn raw_checksum(&self, req: RawChecksumRequest) -> RawChecksumResponse {
         match self.0.raw.checksum(&req).await {
             Ok((checksum, total_kvs, total_bytes)) => {

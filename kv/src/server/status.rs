@@ -14,13 +14,13 @@ use crate::config::Config;
 use crate::metrics;
 use crate::raftstore::{RaftKv, RaftStore};
 
-/// Probes and Prometheus bring no certificate.
+/// Health probes and Prometheus do not present a client certificate.
 pub(super) const DOOR: Door = Door {
     certificates: Certificates::Optional,
     role_for: |path| if matches!(path, "/status" | "/metrics") { Role::Anybody } else { Role::Admin },
 };
 
-/// The answer to `/status`.
+/// The response body of `/status`.
 #[derive(Serialize)]
 struct Status {
     version: &'static str,
@@ -33,7 +33,7 @@ struct Status {
     engine_memory_bytes: u64,
 }
 
-/// The routes of the status port.
+/// Builds the routes of the status port.
 pub(super) fn router(config: Config, cluster_id: u64, raft: Arc<RaftStore>) -> Router {
     let config = Arc::new(config);
     let status = move || async move {

@@ -1,4 +1,5 @@
-//! Calls of other stores: one connection to each, made when it is needed and given up when a call fails.
+//! RPC client for other stores. Keeps one connection per store, opened on demand and dropped when a call
+//! fails.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -19,14 +20,14 @@ use crate::txn::scheduler::other_stores::OtherStores;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const KEEP_ALIVE: Duration = Duration::from_secs(5);
 
-/// To the other stores of a cluster, whose addresses the placement driver knows.
+/// Client for the other stores of a cluster, whose addresses come from PD.
 pub struct StoreClient {
     pd: Arc<dyn PdClient>,
     stores: Mutex<HashMap<StoreId, TikvClient<Channel>>>,
 }
 
 impl StoreClient {
-    /// Connected to nobody yet.
+    /// Creates a client without any connections.
     #[must_use]
     pub fn new(pd: Arc<dyn PdClient>) -> Self {
         StoreClient { pd, stores: Mutex::default() }
@@ -46,9 +47,10 @@ impl StoreClient {
         Ok(self.stores.lock().entry(store_id).or_insert(client).clone())
     }
 
-    /// A store that does not answer may come back at another address.
-    fn answer<T>(&self, store_id: StoreId, answer: Result<Response<T>, Status>) -> Result<T, String> {
-        answer.map(Response::into_inner).map_err(|status| {
+    /// Unwraps a response. Drops the connection on failure, because the store may come back at a different
+    /// address.
+    fn answer<T>(&self, store_id: StoreId, response: Result<Response<T>, Status>) -> Result<T, String> {
+        response.map(Response::into_inner).map_err(|status| {
             self.stores.lock().remove(&store_id);
             status.message().to_owned()
         })

@@ -1,4 +1,4 @@
-//! The service on the wire: unary calls, BatchCommands and health over a real socket.
+//! Tests of unary calls, `BatchCommands` and health checks over a real socket.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,8 +10,8 @@ use rutile_proto::health::health_server::HealthServer;
 use rutile_proto::health::{HealthCheckRequest, HealthCheckResponse};
 use rutile_proto::kvrpcpb::*;
 use rutile_proto::raft_serverpb::{Done, RaftMessage, SnapshotChunk};
-use rutile_proto::tikvpb::batch_commands_request::{Request as BatchRequest, request::Cmd as Ask};
-use rutile_proto::tikvpb::batch_commands_response::response::Cmd as Answer;
+use rutile_proto::tikvpb::batch_commands_request::{Request as BatchRequest, request::Cmd as RequestCmd};
+use rutile_proto::tikvpb::batch_commands_response::response::Cmd as ResponseCmd;
 use rutile_proto::tikvpb::tikv_client::TikvClient;
 use rutile_proto::tikvpb::{BatchCommandsEmptyRequest, BatchCommandsRequest, BatchRaftMessage};
 use rutile_proto::{coprocessor, metapb};
@@ -107,16 +107,16 @@ async fn batches_are_answered_as_they_finish() {
     let (channel, _) = serve().await;
     let mut store = TikvClient::new(channel);
     let (requests, stream) = tokio::sync::mpsc::channel(4);
-    let send = |asks: Vec<(u64, Ask)>| {
-        let (request_ids, asks): (Vec<_>, Vec<_>) = asks.into_iter().unzip();
-        let asks = asks.into_iter().map(|cmd| BatchRequest { cmd: Some(cmd) }).collect();
-        requests.send(BatchCommandsRequest { requests: asks, request_ids, ..Default::default() })
+    let send = |cmds: Vec<(u64, RequestCmd)>| {
+        let (request_ids, cmds): (Vec<_>, Vec<_>) = cmds.into_iter().unzip();
+        let cmds = cmds.into_iter().map(|cmd| BatchRequest { cmd: Some(cmd) }).collect();
+        requests.send(BatchCommandsRequest { requests: cmds, request_ids, ..Default::default() })
     };
     let mut answers = store.batch_commands(ReceiverStream::new(stream)).await.unwrap().into_inner();
     let put = RawPutRequest { key: b("r"), value: b("v"), ..Default::default() };
     let slow = BatchCommandsEmptyRequest { test_id: 9, delay_time: 60_000 };
-    // 3 waits for the lock of 2, and 4 for the clock; nobody else waits for them.
-    let first = vec![(1, Ask::RawPut(Box::new(put))), (2, Ask::PessimisticLock(Box::new(lock(10))))];
+    // Request 3 waits for the lock of request 2, and request 4 for a timer. They must not delay the others.
+    let first = vec![(1, RequestCmd::RawPut(Box::new(put))), (2, RequestCmd::PessimisticLock(Box::new(lock(10))))];
     send(first).await.unwrap();
     let mut seen = std::collections::HashMap::new();
     let deadline = tokio::time::Instant::now() + Duration::from_secs(20);
@@ -126,11 +126,11 @@ async fn batches_are_answered_as_they_finish() {
         assert_eq!(message.request_ids.len(), message.responses.len());
         seen.extend(message.request_ids.into_iter().zip(message.responses));
         if seen.len() == 2 && sent == 2 {
-            let blocked = (3, Ask::PessimisticLock(Box::new(lock(20))));
+            let blocked = (3, RequestCmd::PessimisticLock(Box::new(lock(20))));
             send(vec![
                 blocked,
-                (4, Ask::Empty(Box::new(slow))),
-                (5, Ask::RawGet(Box::new(RawGetRequest { key: b("r"), ..Default::default() }))),
+                (4, RequestCmd::Empty(Box::new(slow))),
+                (5, RequestCmd::RawGet(Box::new(RawGetRequest { key: b("r"), ..Default::default() }))),
             ])
             .await
             .unwrap();
@@ -145,17 +145,17 @@ async fn batches_are_answered_as_they_finish() {
                 ..Default::default()
             };
             let soon = BatchCommandsEmptyRequest { test_id: 1, delay_time: 0 };
-            send(vec![(6, Ask::PessimisticRollback(Box::new(unlock))), (7, Ask::Empty(Box::new(soon)))])
+            send(vec![(6, RequestCmd::PessimisticRollback(Box::new(unlock))), (7, RequestCmd::Empty(Box::new(soon)))])
                 .await
                 .unwrap();
             sent = 7;
         }
     }
     assert!(!seen.contains_key(&4));
-    let Some(Answer::PessimisticLock(locked)) = &seen[&3].cmd else { panic!("an answer of another kind") };
+    let Some(ResponseCmd::PessimisticLock(locked)) = &seen[&3].cmd else { panic!("unexpected response type") };
     assert!(locked.errors.is_empty(), "{:?}", locked.errors);
-    let Some(Answer::RawGet(got)) = &seen[&5].cmd else { panic!("an answer of another kind") };
+    let Some(ResponseCmd::RawGet(got)) = &seen[&5].cmd else { panic!("unexpected response type") };
     assert_eq!(got.value, b("v"));
-    let Some(Answer::Empty(empty)) = &seen[&7].cmd else { panic!("an answer of another kind") };
+    let Some(ResponseCmd::Empty(empty)) = &seen[&7].cmd else { panic!("unexpected response type") };
     assert_eq!(empty.test_id, 1);
 }

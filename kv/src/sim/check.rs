@@ -1,4 +1,5 @@
-//! What must be true of a simulation in the end, and of its logs at any time.
+//! Invariant checks: log matching at any time; linearizability and replica consistency at the end of a
+//! simulation.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -21,7 +22,7 @@ use crate::raftstore::sim_hooks;
 use crate::raftstore::worker::region;
 
 impl World {
-    /// Two logs that have the same term at an index have the same entry there.
+    /// Checks Raft's log matching property: entries with the same index and term are identical.
     pub(super) fn check_logs(&self) {
         let mut known: BTreeMap<(RegionId, u64, u64), (StoreId, Vec<u8>)> = BTreeMap::new();
         for i in self.running() {
@@ -48,11 +49,12 @@ impl World {
         }
     }
 
-    /// The regions in key order as their leaders know them, when all members have everything and nothing is going on.
+    /// Returns the regions in key order, as their leaders see them, if the cluster has converged. Otherwise
+    /// returns the reason why it has not.
     fn settled(&self) -> Result<Vec<(usize, Arc<metapb::Region>)>, String> {
         if self.is_busy() || self.running().len() < self.nodes.len() {
             let asked: Vec<_> = self.admin.iter().map(|(_, what, _)| what).collect();
-            return Err(format!("{} clients wait, and {asked:?}", self.pending.len()));
+            return Err(format!("{} client operations are pending; admin requests: {asked:?}", self.pending.len()));
         }
         let mut regions = Vec::new();
         let mut start = bytes::Bytes::new();
@@ -64,7 +66,7 @@ impl World {
                 return Err(format!("region {} does not begin at {start:?}", region.id()));
             }
             if is_joint(&region) {
-                return Err(format!("region {} changes its members", region.id()));
+                return Err(format!("region {} is in a joint configuration", region.id()));
             }
             self.members_agree(i, &region)?;
             start = region.end_key.clone();
@@ -87,7 +89,7 @@ impl World {
     fn members_agree(&self, leader: usize, region: &metapb::Region) -> Result<(), String> {
         let handle = |i: usize| self.store(i).and_then(|s| s.ctx.registry.get(region.id()));
         let applied = handle(leader).map_or(0, |h| h.applied_index());
-        // What a leader that crashed has left in the log may come about yet.
+        // Entries that a crashed leader left in the log may still be committed.
         let logged =
             self.nodes[leader].live.as_ref().and_then(|live| live.log.last_index(region.id()).ok()?);
         if logged.is_some_and(|last| last > applied) {
@@ -105,7 +107,7 @@ impl World {
         Ok(())
     }
 
-    /// The regions of all stores, for whoever looks for a mistake.
+    /// Describes the regions of all stores, for failure messages.
     fn what_stores_have(&self) -> String {
         let mut text = String::new();
         for i in self.running() {
@@ -148,7 +150,7 @@ impl World {
         text
     }
 
-    /// Ends all faults, waits until nothing is going on any more, and checks everything.
+    /// Heals all faults, waits for the cluster to converge and runs all checks.
     pub(super) fn finish_and_check(&mut self) {
         self.heal();
         sim_hooks::crash_in(None);
@@ -159,7 +161,7 @@ impl World {
             match self.settled() {
                 Ok(regions) => break regions,
                 Err(why) => {
-                    assert!(self.now < deadline, "it does not settle: {why}{}", self.what_stores_have())
+                    assert!(self.now < deadline, "the cluster did not converge: {why}{}", self.what_stores_have())
                 }
             }
             for _ in 0..20 {
@@ -176,7 +178,7 @@ impl World {
         }
         for register in registers {
             let ops = &self.histories[&register];
-            assert!(is_linearizable(ops), "no register {register} behaves so:\n{ops:#?}");
+            assert!(is_linearizable(ops), "the history of register {register} is not linearizable:\n{ops:#?}");
         }
         self.check_logs();
         self.check_replicas(&regions);
@@ -186,7 +188,7 @@ impl World {
     fn check_replicas(&self, regions: &[(usize, Arc<metapb::Region>)]) {
         for (_, region) in regions {
             let hash = |store_id: StoreId| {
-                let live = self.nodes[self.index_of(store_id)].live.as_ref().expect("runs");
+                let live = self.nodes[self.index_of(store_id)].live.as_ref().expect("the store is running");
                 let snapshot = Arc::new(live.engine.snapshot());
                 let task =
                     HashTask { region: Arc::clone(region), index: 0, snapshot, garbage: Default::default() };
@@ -201,9 +203,9 @@ impl World {
         }
     }
 
-    /// What a store has of a region's registers.
+    /// Describes a store's register values in a region.
     fn values(&self, store_id: StoreId, region: &metapb::Region) -> String {
-        let live = self.nodes[self.index_of(store_id)].live.as_ref().expect("runs");
+        let live = self.nodes[self.index_of(store_id)].live.as_ref().expect("the store is running");
         let options = IterOptions {
             lower: key::data_key(&region.start_key),
             upper: key::data_end_key(&region.end_key),
@@ -220,7 +222,7 @@ impl World {
         text
     }
 
-    /// No store holds data that belongs to none of its regions.
+    /// Checks that no store holds data outside its regions.
     fn check_strays(&self) {
         for i in self.running() {
             let Some(live) = &self.nodes[i].live else { continue };

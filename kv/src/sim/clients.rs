@@ -1,4 +1,4 @@
-//! Clients of a simulation: they write unique values to registers and read them, and note what they saw.
+//! Simulated clients: they write unique values to registers, read them, and record the history.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -15,19 +15,19 @@ use crate::raftstore::{Modify, RaftKv, WriteData};
 
 pub(super) type Task<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
-/// Simulated time after which a client gives an operation up.
+/// Simulated time after which a client abandons an operation.
 const PATIENCE: u64 = 400 * MS;
 
 /// Registers in use at a time.
 pub(super) const REGISTERS: usize = 8;
 
-/// One more operation reads a register in the end.
+/// Maximum number of operations per register, leaving room for a final read.
 pub(super) const OPS_PER_REGISTER: usize = OPS_MAX - 8;
 
-/// How an operation ended.
+/// The outcome of a client operation.
 pub(super) enum Outcome {
     Done(u64),
-    /// It will never take effect.
+    /// The operation will never take effect.
     Refused,
     Unknown,
 }
@@ -41,12 +41,12 @@ pub(super) struct Pending {
     pub(super) task: Task<Outcome>,
 }
 
-/// A register's key.
+/// Returns the key of a register.
 pub(super) fn key_of(register: usize) -> Bytes {
     format!("k{register:03}").into_bytes().into()
 }
 
-/// Some registers' number at most.
+/// Maximum number of registers in a simulation.
 pub(super) const REGISTERS_MAX: usize = 200;
 
 impl World {
@@ -103,7 +103,7 @@ impl World {
         }
     }
 
-    /// A client begins something, at a store that leads or at any.
+    /// Starts a client operation, usually on the leader and sometimes on a random store.
     pub(super) fn operate(&mut self) {
         let running = self.running();
         if running.is_empty() || self.registers.is_empty() {
@@ -136,7 +136,7 @@ impl World {
     }
 
     fn task(&self, node: usize, register: usize, write: Option<u64>, replica: bool) -> Task<Outcome> {
-        let store = Arc::clone(self.store(node).expect("runs"));
+        let store = Arc::clone(self.store(node).expect("the store is running"));
         let key = key_of(register);
         Box::pin(async move {
             let Some(region) = store.region_of_key(&key) else { return Outcome::Refused };
@@ -160,7 +160,7 @@ impl World {
         })
     }
 
-    /// Reads a register for the last time.
+    /// Performs the final read of a register.
     pub(super) fn read_last(&mut self, register: usize) {
         let deadline = self.now + 20_000 * MS;
         loop {
@@ -189,7 +189,7 @@ impl World {
         }
     }
 
-    /// Whether somebody waits for something.
+    /// Returns whether any client or admin operation is pending.
     pub(super) fn is_busy(&self) -> bool {
         !self.pending.is_empty() || !self.admin.is_empty()
     }

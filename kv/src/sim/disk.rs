@@ -1,4 +1,5 @@
-//! The disks of a simulation: what a crash leaves of log files, and what a thread must not remember of them.
+//! Simulated disks: loss of unsynced log data on a crash, and isolation of raft-engine's per-thread block
+//! cache.
 
 use raft::eraftpb::Entry;
 use rand::rngs::StdRng;
@@ -9,15 +10,16 @@ use super::world::World;
 use crate::engine::RaftLog;
 use crate::engine::lossy_fs::LossyFs;
 
-/// A raft log that is no store's. The log's library keeps the block a thread read last, by the place in the files; here one thread is
-/// all stores, whose files have the same names, and their next lives.
+/// A dummy Raft log used to evict raft-engine's block cache. raft-engine caches the last block read by each
+/// thread, keyed by file position. Here a single thread runs all stores, across restarts, and their files
+/// have the same names.
 pub(super) struct Blocks {
     log: RaftLog,
     _dir: tempfile::TempDir,
 }
 
 impl Blocks {
-    /// The place of the block that is read is one where no store's log has a block.
+    /// Offset of the dummy block, chosen so that no store's log has a block there.
     const APART_BYTES: usize = 1 << 20;
 
     pub(super) fn new(config: &crate::config::RaftLogConfig) -> Self {
@@ -34,7 +36,7 @@ impl Blocks {
         Self { log, _dir: dir }
     }
 
-    /// As if the thread had read nothing of any store.
+    /// Evicts any store's block from this thread's cache.
     pub(super) fn forget(&self) {
         self.log.entry(RegionId(1), 2).expect("the log can be read");
     }

@@ -1,4 +1,4 @@
-//! What goes wrong in a simulation, and what operators do meanwhile.
+//! Fault injection (nemesis) and random administrative operations for the simulation.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ use crate::raftstore::sim_hooks;
 use crate::raftstore::worker::log_gc;
 
 impl World {
-    /// One change of regions.
+    /// Performs a random split, merge or leader transfer.
     pub(super) fn reshape(&mut self) {
         match self.rng.random_range(0..10) {
             0..4 => self.split(),
@@ -27,7 +27,7 @@ impl World {
         }
     }
 
-    /// Table files come in while regions change and things go wrong.
+    /// Mixes SST ingestion with region changes and faults.
     pub(super) fn fill(&mut self) {
         match self.rng.random_range(0..10) {
             0..3 => self.ingest(),
@@ -36,7 +36,7 @@ impl World {
         }
     }
 
-    /// As a client does whose file has reached only just most stores of a region.
+    /// Ingests a file that has reached only a bare majority of the region's stores.
     fn ingest(&mut self) {
         let key = self.any_key();
         let Some((leader, region)) = self.leader(&key) else { return };
@@ -50,17 +50,17 @@ impl World {
             SstMeta { uuid, region_id: region.id, region_epoch: region.region_epoch, ..Default::default() };
         let batch = WriteBatch { commit_ts: self.now, pairs: vec![Pair { key, value: "filed".into() }] };
         let write = |i: usize| {
-            let importer = Importer::new(Arc::clone(self.store(i).expect("runs")));
+            let importer = Importer::new(Arc::clone(self.store(i).expect("the store is running")));
             importer.write(&meta, [batch.clone()].into_iter()).expect("a file can be written")
         };
         others.iter().for_each(|i| drop(write(*i)));
-        let (files, store) = (write(leader), Arc::clone(self.store(leader).expect("runs")));
+        let (files, store) = (write(leader), Arc::clone(self.store(leader).expect("the store is running")));
         self.ask(leader, format!("ingest {}", region.id()), async move {
             drop(store.ingest(&store.context_of(&region), files).await)
         });
     }
 
-    /// A log is cut off, or a store crashes.
+    /// Truncates a store's logs or crashes a store.
     pub(super) fn wreck(&mut self) {
         match self.rng.random_range(0..10) {
             0..6 => self.cut_logs(),
@@ -71,7 +71,7 @@ impl World {
         }
     }
 
-    /// One fault or one change.
+    /// Injects one random fault or administrative operation.
     pub(super) fn disturb(&mut self) {
         match self.rng.random_range(0..100) {
             0..12 => self.split(),
@@ -111,7 +111,7 @@ impl World {
         key_of(self.rng.random_range(0..REGISTERS_MAX))
     }
 
-    /// All faults end.
+    /// Heals all faults.
     pub(super) fn heal(&mut self) {
         self.quiet();
         for node in &mut self.nodes {
@@ -122,7 +122,7 @@ impl World {
 
     fn quiet(&mut self) {
         self.note("quiet", &[]);
-        // Both ends have noticed that the connection was dead.
+        // Both ends notice that the connection was dead.
         for (from, to) in std::mem::take(&mut self.net.cut) {
             for (here, there) in [(from, to), (to, from)] {
                 if let Some(live) = &self.nodes[self.index_of(here)].live {
@@ -152,7 +152,7 @@ impl World {
         self.isolate(victim, deaf, mute);
     }
 
-    /// Nothing comes to a store, or nothing leaves it.
+    /// Blocks a store's inbound traffic, outbound traffic, or both.
     pub(super) fn isolate(&mut self, i: usize, deaf: bool, mute: bool) {
         let id = self.nodes[i].id;
         self.note("isolate", &[id.get(), u64::from(deaf), u64::from(mute)]);
@@ -167,11 +167,11 @@ impl World {
         self.split_at(&key);
     }
 
-    /// Asks the leader of a key's region for a split there.
+    /// Requests a split at `key` from the leader of its region.
     pub(super) fn split_at(&mut self, key: &bytes::Bytes) {
         let Some((i, region)) = self.leader(key) else { return };
         self.note("split", &[region.id]);
-        let store = Arc::clone(self.store(i).expect("runs"));
+        let store = Arc::clone(self.store(i).expect("the store is running"));
         let key = key.clone();
         self.ask(i, format!("split {}", region.id()), async move {
             let _ = store.split(&store.context_of(&region), vec![key]).await;
@@ -189,14 +189,14 @@ impl World {
         self.merge_into(&key, &next);
     }
 
-    /// Asks the leader of one key's region to have it merged into that of the other, whose leader comes to the same store.
+    /// Requests that the region containing `source` be merged into the region containing `target`.
     pub(super) fn merge_into(&mut self, source: &[u8], target: &[u8]) {
         let (Some((i, region)), Some((_, into))) = (self.leader(source), self.leader(target)) else { return };
         if region.id() == into.id() {
             return;
         }
         self.note("merge", &[region.id, into.id]);
-        let store = Arc::clone(self.store(i).expect("runs"));
+        let store = Arc::clone(self.store(i).expect("the store is running"));
         let what = format!("merge {} into {}", region.id(), into.id());
         self.ask(i, what, async move { drop(store.merge(region.id(), (*into).clone()).await) });
     }
@@ -207,18 +207,18 @@ impl World {
         self.transfer_to(&key, to);
     }
 
-    /// Asks the leader of a key's region to hand over.
+    /// Transfers the leadership of a key's region to node `to`.
     pub(super) fn transfer_to(&mut self, key: &[u8], to: usize) {
         let Some((i, region)) = self.leader(key) else { return };
         let id = self.nodes[to].id;
         let peer = region.peers.iter().find(|p| p.store_id() == id && p.role() == PeerRole::Voter);
         if let Some(peer) = peer {
             self.note("transfer", &[region.id, id.get()]);
-            self.store(i).expect("runs").transfer_leader(region.id(), *peer);
+            self.store(i).expect("the store is running").transfer_leader(region.id(), *peer);
         }
     }
 
-    /// What a placement driver that keeps about three voters could want.
+    /// Proposes a random membership change, as a PD that aims for about three voters might.
     fn change_members(&mut self) {
         let key = self.any_key();
         let Some((i, region)) = self.leader(&key) else { return };
@@ -257,13 +257,13 @@ impl World {
         changes: Vec<(raft::eraftpb::ConfChangeType, metapb::Peer)>,
     ) {
         self.note("members", &[region.id, changes.len() as u64]);
-        let store = Arc::clone(self.store(i).expect("runs"));
+        let store = Arc::clone(self.store(i).expect("the store is running"));
         let (id, epoch) = (region.id(), region.region_epoch);
         let what = format!("members {id} {epoch:?} {changes:?}");
         self.ask(i, what, async move { drop(store.change_peers(id, epoch, changes).await) });
     }
 
-    /// Ends all joint configurations, as a placement driver does.
+    /// Leaves all joint configurations, as PD does.
     pub(super) fn leave_joint(&mut self) {
         for i in self.running() {
             let Some(store) = self.store(i) else { continue };
@@ -277,9 +277,9 @@ impl World {
                     .iter()
                     .find(|p| matches!(p.role(), PeerRole::Voter | PeerRole::IncomingVoter));
                 match to {
-                    // A leader does not take the vote from itself.
+                    // A leader cannot demote itself.
                     Some(to) if region.peers.iter().any(demoted) => {
-                        self.store(i).expect("runs").transfer_leader(region.id(), *to);
+                        self.store(i).expect("the store is running").transfer_leader(region.id(), *to);
                     }
                     _ => self.propose_members(i, &region, Vec::new()),
                 }
@@ -287,7 +287,7 @@ impl World {
         }
     }
 
-    /// Cuts the logs of a store off as far as it is flushed, even where a follower needs more.
+    /// Truncates a random store's logs up to the flushed index, even if a follower still needs the entries.
     pub(super) fn cut_logs(&mut self) {
         let i = self.any();
         self.cut_logs_of(i);
@@ -316,13 +316,13 @@ impl World {
     fn compare(&mut self) {
         let key = self.any_key();
         let Some((i, region)) = self.leader(&key) else { return };
-        let store = self.store(i).expect("runs");
+        let store = self.store(i).expect("the store is running");
         let check = crate::raftstore::messages::StoreMsg::CheckConsistency { region_id: region.id() };
         let _ = store.ctx.store_of(region.id()).send(check);
     }
 }
 
-/// Some key in front of a bound.
+/// Returns a key slightly before `bound`.
 fn key_before(bound: &[u8]) -> bytes::Bytes {
     let mut key = bound.to_vec();
     match key.pop() {

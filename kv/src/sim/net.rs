@@ -1,4 +1,4 @@
-//! The network of a simulation: what is sent is kept here until it arrives, or not.
+//! The simulated network: holds messages until they are delivered or dropped.
 
 use std::sync::Arc;
 
@@ -10,19 +10,19 @@ use rutile_proto::raft_serverpb::RaftMessage;
 
 use crate::raftstore::{SnapshotSource, Transport};
 
-/// Something on its way.
+/// A message in flight.
 pub(super) struct Parcel {
     pub(super) due: u64,
-    /// Of messages that are due at the same time the first one sent arrives first.
+    /// Send order, which breaks ties between messages that are due at the same time.
     pub(super) number: u64,
     pub(super) message: RaftMessage,
     pub(super) snapshot: Option<SnapshotSource>,
 }
 
-/// What the stores have sent since the network looked last.
+/// Messages that the stores have sent since the network last collected them.
 pub(super) type Outbox = Arc<Mutex<Vec<(RaftMessage, Option<SnapshotSource>)>>>;
 
-/// A store's end of the network.
+/// A store's transport in the simulated network.
 pub(super) struct Sender(pub(super) Outbox);
 
 impl Transport for Sender {
@@ -35,7 +35,7 @@ impl Transport for Sender {
     }
 }
 
-/// The stores between which a message travels.
+/// Returns the source and destination store IDs of a message.
 pub(super) fn ends(message: &RaftMessage) -> (StoreId, StoreId) {
     (
         message.from_peer.map_or(StoreId::UNSET, |p| p.store_id()),
@@ -43,7 +43,7 @@ pub(super) fn ends(message: &RaftMessage) -> (StoreId, StoreId) {
     )
 }
 
-/// What happens to messages, in per mille.
+/// Probabilities of network faults, per thousand messages.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Noise {
     pub(super) drop: u32,
@@ -51,11 +51,11 @@ pub(super) struct Noise {
     pub(super) late: u32,
 }
 
-/// The network.
+/// The simulated network.
 #[derive(Default)]
 pub(super) struct Net {
     pub(super) parcels: Vec<Parcel>,
-    /// From store to store nothing arrives.
+    /// Blocked links, as (source, destination) store IDs.
     pub(super) cut: Vec<(StoreId, StoreId)>,
     pub(super) noise: Noise,
     sent: u64,
@@ -66,7 +66,7 @@ impl Net {
         self.cut.contains(&(from, to))
     }
 
-    /// Takes a message over. Returns it when it is lost at once.
+    /// Accepts a message for delivery. Returns it if it is dropped immediately.
     pub(super) fn take(
         &mut self,
         rng: &mut StdRng,
@@ -99,7 +99,7 @@ impl Net {
         self.parcels.push(Parcel { due, number: self.sent, message, snapshot });
     }
 
-    /// What arrives now, in order.
+    /// Removes and returns the packets that are due, in delivery order.
     pub(super) fn due(&mut self, now: u64) -> Vec<Parcel> {
         let (mut due, kept): (Vec<_>, Vec<_>) = self.parcels.drain(..).partition(|p| p.due <= now);
         self.parcels = kept;
@@ -107,7 +107,7 @@ impl Net {
         due
     }
 
-    /// A store has crashed: the snapshots that it was sending are gone.
+    /// Drops the snapshots that a crashed store was sending.
     pub(super) fn forget_snapshots_of(&mut self, store_id: StoreId) {
         self.parcels.retain(|p| p.snapshot.is_none() || ends(&p.message).0 != store_id);
     }

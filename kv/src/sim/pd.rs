@@ -1,4 +1,4 @@
-//! The placement driver of a simulation: gives ids, and knows the regions as their leaders told it.
+//! A stub PD for the simulation: allocates IDs and tracks the regions that leaders report.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 
 use crate::pd_client::{Error, PdClient, Result};
 
-/// Cheap to clone.
+/// The stub PD. Cheap to clone.
 #[derive(Clone, Default)]
 pub(super) struct SimPd {
     ids: Arc<AtomicU64>,
@@ -34,7 +34,7 @@ impl SimPd {
         1000 + self.ids.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// A leader has told of its region.
+    /// Handles a region heartbeat.
     pub(super) fn heard(&self, region: &metapb::Region) {
         let mut regions = self.regions.lock();
         let stale = |known: &metapb::Region| {
@@ -57,7 +57,7 @@ impl SimPd {
 }
 
 fn unused<T>() -> Result<T> {
-    Err(Error::Unavailable("not in a simulation".to_owned()))
+    Err(Error::Unavailable("not supported in the simulation".to_owned()))
 }
 
 #[async_trait]

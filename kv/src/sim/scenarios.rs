@@ -1,4 +1,4 @@
-//! Courses of events that must be met for certain.
+//! Scripted scenarios that random runs are not guaranteed to reach.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use super::world::{MS, World};
 use crate::raftstore::RaftKv;
 use crate::raftstore::sim_hooks;
 
-/// In the left and in the right half.
+/// Registers in the left and right halves of the key space.
 const LEFT: usize = 50;
 const RIGHT: usize = 150;
 
@@ -22,7 +22,7 @@ fn middle() -> Bytes {
 }
 
 impl World {
-    /// A world whose first region has a leader.
+    /// Creates a simulation whose first region has a leader.
     fn awake(seed: u64) -> Self {
         let mut world = World::new(seed, 4, None);
         world.until("the first region has a leader", |w| w.leader(b"").is_some());
@@ -34,7 +34,7 @@ impl World {
         self.leader(key).map(|(_, region)| region.id())
     }
 
-    /// Two regions that meet in the middle.
+    /// Creates a simulation with two regions, split in the middle.
     fn in_halves(seed: u64) -> Self {
         let mut world = World::awake(seed);
         world.split_at(&middle());
@@ -46,17 +46,17 @@ impl World {
         world
     }
 
-    /// Lets a store lead the region of a key.
+    /// Makes node `to` the leader of a key's region.
     fn let_lead(&mut self, key: &Bytes, to: usize) {
         let deadline = self.now + 20_000 * MS;
         while self.leader(key).is_none_or(|(i, _)| i != to) {
-            assert!(self.now < deadline, "store {to} does not come to lead");
+            assert!(self.now < deadline, "store {to} did not become leader");
             self.transfer_to(key, to);
             self.pass(20);
         }
     }
 
-    /// Asks for a change of members until it is done.
+    /// Retries a membership change until it is applied.
     fn change(&mut self, key: &Bytes, kind: raft::eraftpb::ConfChangeType, peer: metapb::Peer) {
         let done = |w: &World| {
             let role = w
@@ -70,7 +70,7 @@ impl World {
         };
         let deadline = self.now + 20_000 * MS;
         while !done(self) {
-            assert!(self.now < deadline, "the members do not change");
+            assert!(self.now < deadline, "the membership did not change");
             if let Some((i, region)) = self.leader(key) {
                 self.propose_members(i, &region, vec![(kind, peer)]);
             }
@@ -84,7 +84,7 @@ fn the_regions_of_a_split_lead_at_once() {
     for seed in 1..=5 {
         let mut world = World::awake(seed);
         world.clients = 0;
-        world.until("nobody waits", |w| !w.is_busy());
+        world.until("no operation is pending", |w| !w.is_busy());
         world.pass(5);
         let (asked, (_, region)) = (world.now, world.leader(b"").unwrap());
         world.split_at(&middle());
@@ -99,8 +99,9 @@ fn the_regions_of_a_split_lead_at_once() {
             halves.1 == Some(region.id()) && halves.0.is_some_and(|id| id != region.id())
         });
         let took = (world.now - asked) / MS;
-        // An election timeout is 100 ms and a heartbeat 20 ms; each step on the way waits for turns of 1 ms.
-        assert!(took < 60, "seed {seed}: {took} ms until a split's regions are led");
+        // The election timeout is 100 ms and the heartbeat interval 20 ms; each hop takes a step of about 1
+        // ms.
+        assert!(took < 60, "seed {seed}: {took} ms until the split regions had leaders");
         world.finish_and_check();
     }
 }
@@ -111,14 +112,14 @@ fn a_follower_that_cannot_apply_takes_no_more() {
     let (leader, region) = world.leader(b"").unwrap();
     let slow = (leader + 1) % 3;
     let applied = |w: &World, i: usize| {
-        let store = w.store(i).expect("it runs");
+        let store = w.store(i).expect("the store is running");
         store.ctx.registry.get(region.id()).expect("a member").applied_index()
     };
-    // As if its apply threads had as much before them.
+    // Simulate a full apply backlog.
     let queued = world.store(slow).unwrap().ctx.backlog.add_bytes(1 << 30);
     world.pass(20);
     let before = applied(&world, slow);
-    world.until("the others go on", |w| applied(w, leader) > before + 20);
+    world.until("the other peers make progress", |w| applied(w, leader) > before + 20);
     world.pass(50);
     assert!(applied(&world, slow) <= before + 2, "{} after {before}", applied(&world, slow));
     drop(queued);
@@ -133,25 +134,25 @@ fn a_merge_is_rolled_back_when_its_target_changes() {
     world.let_lead(&key_of(RIGHT), 1);
     world.pass(50);
     let (_, source) = world.leader(&key_of(LEFT)).unwrap();
-    // Store 2 leads the target but does not hear of the prepare; the target changes meanwhile.
+    // Store 2 leads the target but does not receive the prepare, and the target changes in the meantime.
     world.net.cut.push((world.nodes[0].id, world.nodes[1].id));
     world.merge_into(&key_of(LEFT), &key_of(RIGHT));
     let merging = |w: &World| {
         let handle = w.store(0).and_then(|s| s.ctx.registry.get(source.id()));
         handle.is_some_and(|h| h.published().merging)
     };
-    world.until("the source waits", merging);
+    world.until("the source is merging", merging);
     world.split_at(&key_of(170));
     let version = |r: &metapb::Region| r.region_epoch.unwrap_or_default().version;
     world.until("the target has changed", |w| w.region_id(&key_of(RIGHT)) != w.region_id(&key_of(190)));
     world.net.cut.clear();
-    world.until("the source goes on", |w| {
+    world.until("the merge is rolled back", |w| {
         w.leader(&key_of(LEFT))
             .is_some_and(|(_, r)| r.id() == source.id() && version(&r) == version(&source) + 2)
     });
     world.pass(100);
     world.finish_and_check();
-    assert!(world.region_id(&key_of(LEFT)) == Some(source.id()), "the merge happened all the same");
+    assert!(world.region_id(&key_of(LEFT)) == Some(source.id()), "the merge was committed despite the rollback");
 }
 
 #[test]
@@ -171,7 +172,7 @@ fn a_snapshot_is_taken_in_while_its_region_splits() {
         }
         world.pass(30);
         world.net.cut.clear();
-        world.until("a snapshot is on its way", |w| w.net.parcels.iter().any(|p| p.snapshot.is_some()));
+        world.until("a snapshot is in flight", |w| w.net.parcels.iter().any(|p| p.snapshot.is_some()));
         for at in [30, 70, 130, 170] {
             world.split_at(&key_of(at));
             let turns = world.rng.random_range(0..4);
@@ -227,11 +228,11 @@ fn regions_merge_while_their_leaders_change() {
         world.finish_and_check();
         merged += u64::from(world.region_id(&source) == world.region_id(&target));
     }
-    assert!(merged > 2, "only {merged} of 6 merges came about");
+    assert!(merged > 2, "only {merged} of 6 merges completed");
 }
 
-/// A course of events with something of everything; a store may crash on the way. Also returns how many edges there are before all
-/// faults end.
+/// Runs a fixed scenario with every kind of operation, optionally crashing at crash point `crash_at`. Also
+/// returns the number of crash points passed before the faults are healed.
 pub(super) fn course(seed: u64, crash_at: Option<u64>) -> (World, u64) {
     let mut world = World::in_halves(seed);
     let before = sim_hooks::edges();

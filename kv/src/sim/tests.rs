@@ -1,4 +1,4 @@
-//! What the simulation is run for.
+//! Randomized simulation tests, and tests that the simulation detects injected bugs.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -7,12 +7,12 @@ use rand::Rng;
 use super::world::{MS, World};
 use crate::raftstore::sim_hooks::{Bug, edges};
 
-/// Stores of which three have the first region.
+/// Number of stores. Three of them host the first region.
 const STORES: usize = 4;
-/// Simulated time with faults.
+/// Simulated time during which faults are injected.
 const SPAN_MS: u64 = 2_500;
 
-/// What came out of a run.
+/// Statistics of a run.
 struct Report {
     trace: u64,
     edges: u64,
@@ -21,7 +21,7 @@ struct Report {
     snapshots: u64,
 }
 
-/// Random faults, then the checks.
+/// Injects random faults, then runs the checks.
 fn run(seed: u64, bug: Option<Bug>) -> Report {
     let mut world = World::new(seed, STORES, bug);
     world.until("the first region has a leader", |w| w.leader(b"").is_some());
@@ -46,7 +46,7 @@ fn report(world: &World) -> Report {
     Report { trace: world.trace(), edges: edges(), ops, crashes: world.crashes, snapshots: world.snapshots }
 }
 
-/// Runs something of which only the seed is known, and says how to repeat it.
+/// Runs a seeded test and prints the replay command if it fails.
 fn replayable<T>(seed: u64, run: impl FnOnce() -> T) -> T {
     match catch_unwind(AssertUnwindSafe(run)) {
         Ok(result) => result,
@@ -59,7 +59,7 @@ fn replayable<T>(seed: u64, run: impl FnOnce() -> T) -> T {
     }
 }
 
-/// The seeds asked for: `17,42` or `1-1000`.
+/// Returns the seeds from `SIM_SEEDS` (such as `17,42` or `1-1000`), or the default ones.
 fn seeds(default: &str) -> Vec<u64> {
     let asked = std::env::var("SIM_SEEDS").unwrap_or_else(|_| default.to_owned());
     let range = |part: &str| {
@@ -72,12 +72,12 @@ fn seeds(default: &str) -> Vec<u64> {
 
 #[test]
 fn seeds_keep_all_promises() {
-    // Those behind the first ones have found something once.
+    // The seeds after the first ten are regression cases.
     let seeds = seeds("1-10,20,78,118,188,243,811,1439,1556,1810,2528,2594");
     let mut total = 0;
     for seed in seeds.iter().copied() {
         let Report { edges, ops, crashes, snapshots, .. } = replayable(seed, || run(seed, None));
-        println!("seed {seed}: {ops} operations, {crashes} crashes, {snapshots} snapshots, {edges} edges");
+        println!("seed {seed}: {ops} operations, {crashes} crashes, {snapshots} snapshots, {edges} crash points");
         total += ops;
     }
     assert!(seeds.len() < 10 || total > 100 * seeds.len(), "only {total} operations");
@@ -91,7 +91,8 @@ fn a_seed_says_all() {
     assert_ne!(one, run(seed + 1, None).trace);
 }
 
-/// Every N-th edge of a fixed course of events; all with `SIM_EDGES=1`, one with `SIM_EDGE=17`.
+/// Crashes at every N-th crash point of a fixed scenario. `SIM_EDGES=1` tests all of them, and `SIM_EDGE=17`
+/// a single one.
 #[test]
 fn a_crash_at_any_edge_loses_nothing() {
     let seed = 5;
@@ -108,20 +109,20 @@ fn a_crash_at_any_edge_loses_nothing() {
         match catch_unwind(AssertUnwindSafe(run)) {
             Ok(crashes) => crashed += crashes,
             Err(panic) => {
-                eprintln!("a crash at edge {edge} of {all} did it; SIM_EDGE={edge} replays it");
+                eprintln!("failed with a crash at point {edge} of {all}; SIM_EDGE={edge} replays it");
                 std::panic::resume_unwind(panic);
             }
         }
     }
-    assert!(crashed == all.div_ceil(step), "{crashed} crashes at every {step}th of {all} edges");
+    assert!(crashed == all.div_ceil(step), "{crashed} crashes at every {step}th of {all} crash points");
 }
 
-/// What happens, and in which part of all turns.
+/// Fault mixes: the probability per step, and the action.
 const RESHAPE: (f64, fn(&mut World)) = (0.1, World::reshape);
 const FILL: (f64, fn(&mut World)) = (0.1, World::fill);
 const WRECK: (f64, fn(&mut World)) = (0.03, World::wreck);
 
-/// Many clients while the same kind of thing happens again and again, then the checks.
+/// Runs many clients under one fault mix, then runs the checks.
 fn crowd(seed: u64, bug: Option<Bug>, (often, disturb): (f64, fn(&mut World))) -> Report {
     let mut world = World::new(seed, STORES, bug);
     world.until("the first region has a leader", |w| w.leader(b"").is_some());
@@ -152,7 +153,7 @@ fn peers_that_lack_table_files_catch_up() {
     }
 }
 
-/// Whether a bug is noticed with one of twenty seeds, where nothing is amiss without it.
+/// Returns whether one of about twenty seeds detects the bug and passes without it.
 fn is_found(bug: Bug, disturb: (f64, fn(&mut World))) -> bool {
     (2..=20).any(|seed| {
         let found = catch_unwind(AssertUnwindSafe(|| crowd(seed, Some(bug), disturb))).is_err();

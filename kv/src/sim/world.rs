@@ -1,4 +1,4 @@
-//! The stores of a simulation, their clients, and the order in which things happen.
+//! The simulated cluster: its stores and clients, and the scheduler that orders their steps.
 
 use std::collections::BTreeMap;
 use std::collections::hash_map::DefaultHasher;
@@ -45,21 +45,21 @@ pub(super) struct Live {
     fs: LossyFs,
 }
 
-/// A store, whether it runs or not.
+/// A simulated store, running or stopped.
 pub(super) struct Node {
     pub(super) id: StoreId,
     dir: tempfile::TempDir,
     clock: Arc<AtomicU64>,
-    /// How fast the clock runs, in parts per million of the true time.
+    /// Clock speed, in parts per million of true time.
     pub(super) rate: u64,
-    /// Does nothing before.
+    /// The store is paused until this time.
     pub(super) paused_until: u64,
-    /// When it runs again.
+    /// Time at which a crashed store restarts.
     pub(super) restart_at: u64,
     pub(super) live: Option<Live>,
 }
 
-/// What the stores say of who leads.
+/// The leader observed for each region and term, and any violations of election safety.
 #[derive(Clone, Default)]
 struct Leaders(Arc<Mutex<(BTreeMap<(RegionId, u64), StoreId>, Vec<String>)>>);
 
@@ -81,12 +81,12 @@ impl RegionObserver for Watch {
     }
 }
 
-/// Everything.
+/// The entire state of a simulation.
 pub(super) struct World {
     pub(super) rng: StdRng,
     /// True time, in nanoseconds.
     pub(super) now: u64,
-    /// Orders what clients see.
+    /// Logical clock that orders client events.
     pub(super) stamp: u64,
     pub(super) nodes: Vec<Node>,
     pub(super) net: Net,
@@ -108,7 +108,7 @@ pub(super) struct World {
     pub(super) snapshots: u64,
 }
 
-/// What a message says, for whoever reads a trace.
+/// Formats a message for the trace.
 fn describe(message: &rutile_proto::raft_serverpb::RaftMessage) -> String {
     let raft: raft::eraftpb::Message =
         protobuf::Message::parse_from_bytes(&message.message).unwrap_or_default();
@@ -130,7 +130,7 @@ fn describe(message: &rutile_proto::raft_serverpb::RaftMessage) -> String {
 }
 
 impl World {
-    /// `stores` stores; the first three have a peer of the only region.
+    /// Creates `stores` stores. The first three host a peer of the only region.
     pub(super) fn new(seed: u64, stores: usize, bug: Option<Bug>) -> Self {
         sim_hooks::begin(bug);
         let mut rng = StdRng::seed_from_u64(seed);
@@ -202,7 +202,7 @@ impl World {
         self.start(self.nodes.len() - 1);
     }
 
-    /// Notes that something happens.
+    /// Records an event in the trace.
     pub(super) fn note(&mut self, what: &str, numbers: &[u64]) {
         self.trace.write(what.as_bytes());
         numbers.iter().for_each(|n| self.trace.write_u64(*n));
@@ -211,12 +211,12 @@ impl World {
         }
     }
 
-    /// What distinguishes this run from others.
+    /// Returns a hash of the trace, which identifies the run.
     pub(super) fn trace(&self) -> u64 {
         self.trace.finish()
     }
 
-    /// Starts a store that does not run. It may crash on the way.
+    /// Starts a stopped store. It may crash during startup.
     pub(super) fn start(&mut self, i: usize) {
         let node = &self.nodes[i];
         let (dir, id) = (node.dir.path().to_owned(), node.id);
@@ -259,7 +259,7 @@ impl World {
         }
     }
 
-    /// Ends a store as a loss of power would.
+    /// Crashes a store as a power failure would, and restarts it after `downtime`.
     pub(super) fn crash(&mut self, i: usize, away: u64) {
         let Some(live) = self.nodes[i].live.take() else { return };
         let id = self.nodes[i].id;
@@ -280,7 +280,7 @@ impl World {
         self.outbox.lock().retain(|(m, _)| ends(m).0 != id);
         self.net.forget_snapshots_of(id);
         drop(live);
-        assert!(weak.upgrade().is_none(), "somebody holds the engine of store {id}");
+        assert!(weak.upgrade().is_none(), "the engine of store {id} is still referenced");
         image.restore().expect("files can be moved");
         self.nodes[i].restart_at = self.now + away;
         for j in 0..self.nodes.len() {
@@ -304,7 +304,7 @@ impl World {
         self.nodes.iter().position(|n| n.id == store_id).expect("a store of the simulation")
     }
 
-    /// The store that leads the region of a key in the newest term, and the region as it knows it.
+    /// Returns the node that leads a key's region at the newest epoch and term, and its view of the region.
     pub(super) fn leader(&self, key: &[u8]) -> Option<(usize, Arc<metapb::Region>)> {
         let leads = |i: usize| {
             let store = self.store(i)?;
@@ -317,12 +317,12 @@ impl World {
         newest.map(|(_, i, region)| (i, region))
     }
 
-    /// Lets something be done by a store; what comes of it is seen later.
+    /// Starts an asynchronous admin operation on a store.
     pub(super) fn ask(&mut self, i: usize, what: String, task: impl Future<Output = ()> + Send + 'static) {
         self.admin.push((i, what, Box::pin(task)));
     }
 
-    /// A little time passes, in which some parts of some stores do some of their work.
+    /// Advances time slightly and lets some components of some stores do part of their work.
     pub(super) fn turn(&mut self) {
         let step = self.rng.random_range(300_000..1_700_000);
         self.now += step;
@@ -353,7 +353,7 @@ impl World {
         }
     }
 
-    /// The parts of a store in some order, each with some of its messages.
+    /// Steps a store's components in random order, each with a random number of messages.
     fn pump_store(&mut self, i: usize) {
         self.be_another();
         let Some(live) = &self.nodes[i].live else { return };
@@ -399,7 +399,7 @@ impl World {
         }
     }
 
-    /// What the stores have sent goes into the network.
+    /// Moves the stores' outgoing messages into the network.
     fn collect(&mut self) {
         let sent = std::mem::take(&mut *self.outbox.lock());
         for (message, snapshot) in sent {
@@ -441,7 +441,7 @@ impl World {
                 (target, Some(source)) => {
                     let peer_id = parcel.message.to_peer.map_or(PeerId::UNSET, |p| p.id());
                     if let Some(target) = target.as_ref().filter(|_| !self.net.is_cut(from, to)) {
-                        // Sometimes the connection ends before the last chunk.
+                        // Sometimes the connection breaks before the last chunk.
                         let chunks = source.chunks().map(|chunk| chunk.expect("the engine can be read"));
                         let all: Vec<Bytes> = chunks.collect();
                         let count = if self.rng.random_bool(0.1) { all.len() - 1 } else { all.len() };
@@ -462,7 +462,7 @@ impl World {
         }
     }
 
-    /// It hears of regions, and tells peers that are no members any more.
+    /// Simulates PD: records region heartbeats and sends tombstones to removed peers.
     fn placement_driver(&mut self) {
         for node in &mut self.nodes {
             let Some(live) = &mut node.live else { continue };
@@ -484,21 +484,21 @@ impl World {
         }
     }
 
-    /// The thread acts as another store now.
+    /// Clears thread-local state before this thread acts as another store.
     pub(super) fn be_another(&self) {
         self.blocks.forget();
     }
 
-    /// Goes on until something holds.
+    /// Runs the simulation until a condition holds.
     pub(super) fn until(&mut self, what: &str, mut holds: impl FnMut(&World) -> bool) {
         let deadline = self.now + 60_000 * MS;
         while !holds(self) {
-            assert!(self.now < deadline, "in vain waited until {what}");
+            assert!(self.now < deadline, "timed out waiting until {what}");
             self.turn();
         }
     }
 
-    /// Goes on for a while.
+    /// Runs the simulation for `ms` simulated milliseconds.
     pub(super) fn pass(&mut self, ms: u64) {
         let end = self.now + ms * MS;
         while self.now < end {
@@ -514,7 +514,7 @@ impl World {
 
 impl Drop for World {
     fn drop(&mut self) {
-        // Futures and snapshots hold engines: they go before the directories.
+        // Futures and snapshots hold engines, so drop them before the directories.
         self.pending.clear();
         self.admin.clear();
         self.net.parcels.clear();

@@ -1,4 +1,4 @@
-//! What a transactional command answers when it does not do what was asked, and its wire form.
+//! Errors of transactional commands, and their conversion to protobuf.
 
 use bytes::Bytes;
 use rutile_proto::errorpb;
@@ -10,10 +10,10 @@ use crate::mvcc;
 /// Result of a transactional command.
 pub type Result<T> = std::result::Result<T, Error>;
 
-/// A newer version than the transaction may overwrite.
+/// Details of a write conflict: a version newer than the transaction may overwrite.
 #[derive(Debug, Clone)]
 pub struct Conflict {
-    /// Of the failing transaction.
+    /// Start timestamp of the failing transaction.
     pub start_ts: Timestamp,
     pub conflict_start_ts: Timestamp,
     pub conflict_commit_ts: Timestamp,
@@ -23,37 +23,37 @@ pub struct Conflict {
     pub reason: Reason,
 }
 
-/// Why a command did not do what was asked.
+/// An error from a transactional command.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The region does not serve the request here and now; find out where and try again.
+    /// The region cannot serve the request. The client should refresh its routing and retry.
     #[error("region: {}", .0.message)]
     Region(Box<errorpb::Error>),
-    /// A lock, or a failure of the storage below.
+    /// A conflicting lock or a storage failure.
     #[error(transparent)]
     Mvcc(#[from] mvcc::Error),
-    /// Start again with a newer timestamp.
+    /// A newer version exists. The client should retry with a newer timestamp.
     #[error("write conflict with commit_ts {}", .0.conflict_commit_ts)]
     WriteConflict(Box<Conflict>),
-    /// Insert of a key that exists.
+    /// An insert found that the key already exists.
     #[error("key already exists")]
     AlreadyExists { key: Bytes },
-    /// Waiting would never end; roll back.
+    /// Waiting would deadlock. The client should roll back.
     #[error("deadlock with transaction {}", .0.lock_ts)]
     Deadlock(Box<kvrpcpb::Deadlock>),
-    /// Commit again at a timestamp of at least min_commit_ts.
+    /// The client should retry the commit with a timestamp of at least `min_commit_ts`.
     #[error("commit_ts {commit_ts} is below min_commit_ts {min_commit_ts}")]
     CommitTsExpired { start_ts: Timestamp, commit_ts: Timestamp, key: Bytes, min_commit_ts: Timestamp },
-    /// min_commit_ts passed the request's max_commit_ts; answered by falling back to two phases.
+    /// `min_commit_ts` exceeds the request's `max_commit_ts`. Handled by falling back to two-phase commit.
     #[error("commit_ts {min_commit_ts} is too large")]
     CommitTsTooLarge { min_commit_ts: Timestamp },
-    /// Neither a lock nor a record of the transaction.
+    /// The transaction has neither a lock nor a write record.
     #[error("transaction {start_ts} not found")]
     TxnNotFound { start_ts: Timestamp, primary: Bytes },
     /// The transaction was rolled back, or never prewrote this key.
     #[error("lock of transaction {start_ts} not found")]
     TxnLockNotFound { start_ts: Timestamp, key: Bytes },
-    /// The key is not in the state the client promised.
+    /// The key's existence does not match the client's assertion.
     #[error("assertion failed")]
     AssertionFailed {
         start_ts: Timestamp,
@@ -65,22 +65,23 @@ pub enum Error {
     /// The key is not the primary of the lock found on it.
     #[error("the key is not the transaction's primary")]
     PrimaryMismatch(Box<LockInfo>),
-    /// A pessimistic lock is gone and cannot be restored; roll back.
+    /// A pessimistic lock was lost and cannot be restored. The client should roll back.
     #[error("pessimistic lock of transaction {start_ts} not found: {reason}")]
     PessimisticLockNotFound { start_ts: Timestamp, key: Bytes, reason: &'static str },
-    /// The transaction's own lock is of another kind than the command is for.
+    /// The transaction's own lock has a different type than the command expects.
     #[error("lock of transaction {start_ts} is of another kind")]
     LockTypeNotMatch { start_ts: Timestamp, key: Bytes, pessimistic: bool },
-    /// The transaction was rolled back before.
+    /// The transaction was already rolled back.
     #[error("transaction {start_ts} was rolled back on this key")]
     PessimisticLockRolledBack { start_ts: Timestamp, key: Bytes },
-    /// Too late for a rollback.
+    /// The transaction is already committed and cannot be rolled back.
     #[error("transaction {start_ts} is committed at {commit_ts}")]
     Committed { start_ts: Timestamp, commit_ts: Timestamp, key: Bytes },
-    /// Too old: versions that it would read may be gone. Begin again with a new timestamp.
+    /// The versions at this timestamp may have been garbage-collected. The client should restart with a new
+    /// timestamp.
     #[error("timestamp {ts} is below the GC safe point {safe_point}")]
     BelowSafePoint { ts: Timestamp, safe_point: Timestamp },
-    /// The request contradicts itself.
+    /// The request is inconsistent.
     #[error("invalid request: {0}")]
     InvalidRequest(String),
 }
@@ -98,7 +99,7 @@ impl From<crate::engine::Error> for Error {
 }
 
 impl Error {
-    /// The lock that stands in the way, if this is what happened.
+    /// Returns the conflicting lock, if this is a `KeyIsLocked` error.
     #[must_use]
     pub fn lock_info(&self) -> Option<&LockInfo> {
         match self {
@@ -107,13 +108,17 @@ impl Error {
         }
     }
 
-    /// Another transaction's lock.
+    /// Creates a `KeyIsLocked` error for another transaction's lock.
     #[must_use]
     pub fn locked(info: LockInfo) -> Self {
         Error::Mvcc(mvcc::Error::KeyIsLocked(Box::new(info)))
     }
 
-    /// The region error, or the wire form for the `error` field.
+    /// Converts the error to a `KeyError` for the response's `error` field.
+    ///
+    /// # Errors
+    ///
+    /// Returns the region error instead, if this is one.
     pub fn split(self) -> std::result::Result<KeyError, errorpb::Error> {
         match self {
             Error::Region(e) => Err(*e),

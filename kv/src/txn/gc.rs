@@ -1,16 +1,16 @@
-//! Removes old versions once the placement driver's safe point has passed them.
+//! MVCC garbage collection: removes old versions once PD's GC safe point has passed them.
 //!
-//! Who does what: the SQL server that leads garbage collection finishes locks of old transactions and moves the safe
-//! point; every store looks at the safe point now and then, refuses reads and new locks below it, and lets its compactions
-//! drop what they can ([`GarbageFilter`]). The rest is searched for in the regions it leads, when enough was written
-//! to them. Its removal is an ordinary command: latches of the keys, a fresh snapshot, one replicated
-//! write. So it is ordered with commands on the same keys, and all replicas remove the same.
+//! The SQL server that leads GC resolves the locks of old transactions and advances the safe point. Every
+//! store polls the safe point, rejects reads and new locks below it, and lets compaction drop what it can
+//! (`GarbageFilter`). A leader sweeps a region for the remaining garbage once enough has been written to it.
+//! Removal is an ordinary command (latches, a fresh snapshot, one replicated write), so it is ordered with
+//! other commands on the same keys and all replicas remove the same records.
 //!
-//! A store removes nothing for a safe point that it has not known for two looks: by then the other stores know it as
-//! well and refuse reads below it when they come to lead one of these regions.
+//! A store acts on a safe point only after it has known it for two polls. By then the other stores know it
+//! too, and reject reads below it if they become leader.
 //!
-//! Invariant: this store refuses reads below what it removes. The safe point is raised before the first removal, and
-//! reads check it after they have taken their snapshot.
+//! Invariant: a store rejects reads below what it removes. The safe point is raised before the first removal,
+//! and reads check it after taking their snapshot.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -30,22 +30,23 @@ use crate::mvcc::write::{WriteRef, WriteType};
 use crate::pd_client::PdClient;
 use crate::raftstore::{RaftStore, RegionSnapshot};
 
-/// Keys of one removal: their latches are held for the time of one replicated write.
+/// Maximum number of keys per GC command. Their latches are held for one replicated write.
 const KEYS_MAX: usize = 64;
-/// Changes of one removal.
+/// Maximum number of modifications per GC command.
 const MODIFIES_MAX: usize = 2048;
-/// Looks at the safe point before anything is removed for it.
+/// Number of polls for which a safe point must be known before it is acted on.
 const LOOKS: usize = 2;
-/// A region is read when so great a part of its records may be garbage: each write pays for the reading of so many.
+/// A region is swept when at least one in this many records may be garbage, which bounds the records scanned
+/// per write.
 const GARBAGE_PART: u64 = 16;
-/// For less if it has so few records,
+/// Regions with at most this many records are swept for any amount of garbage.
 const RECORDS_FEW: u64 = 100_000;
-/// or after so long.
+/// A region with any garbage is swept at least this often.
 const SWEEP_PAUSE_MAX: Duration = Duration::from_secs(24 * 3600);
-/// Where so many records are written between two sweeps, compactions come by themselves.
+/// With this many writes between two sweeps, compaction runs often enough to be relied on.
 const WRITTEN_MANY: u64 = 500_000;
 
-/// What compactions drop for a safe point.
+/// Returns the compaction filter rule for a safe point.
 #[must_use]
 pub fn garbage_rule(safe_point: Timestamp) -> GarbageRule {
     let record = |bytes: &[u8]| {
@@ -59,19 +60,19 @@ pub fn garbage_rule(safe_point: Timestamp) -> GarbageRule {
     GarbageRule { safe_point, record }
 }
 
-/// One search through a region.
+/// The parameters and statistics of one GC scan of a region.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Sweep {
     pub safe_point: Timestamp,
-    /// What compactions can drop is left to them.
+    /// Garbage that compaction can drop is left to it.
     pub trusts_compactions: bool,
-    /// Records seen.
+    /// Number of records scanned.
     pub records: u64,
-    /// Of these, those that are garbage or may make some, and stay for now.
+    /// Number of scanned records that remain but are, or may produce, garbage.
     pub left: u64,
 }
 
-/// The last sweep of a region, and what the region was before it.
+/// A region's last sweep, with its epoch version and write count at that time.
 struct Swept {
     sweep: Sweep,
     at: Instant,
@@ -80,7 +81,8 @@ struct Swept {
 }
 
 impl Sweep {
-    /// Whether another one is worth it, so many written records and so much time later.
+    /// Returns whether another sweep is worthwhile, given the records written and the time elapsed since this
+    /// one.
     pub(crate) fn is_outdated(&self, written: u64, after: Duration) -> bool {
         let garbage = self.left + written;
         garbage > 0
@@ -96,14 +98,14 @@ pub struct GcWorker {
     raft: Arc<RaftStore>,
     pd: Arc<dyn PdClient>,
     interval: Duration,
-    /// What the last looks saw, oldest first.
+    /// The safe points from the latest polls, oldest first.
     seen: VecDeque<Timestamp>,
-    /// Of the regions led here.
+    /// The last sweep of each locally led region.
     done: HashMap<RegionId, Swept>,
 }
 
 impl GcWorker {
-    /// A worker that looks every `interval`.
+    /// Creates a worker that polls the safe point every `interval`.
     #[must_use]
     pub fn new(
         scheduler: Scheduler,
@@ -114,7 +116,7 @@ impl GcWorker {
         GcWorker { scheduler, raft, pd, interval, seen: VecDeque::new(), done: HashMap::new() }
     }
 
-    /// Works until told to stop.
+    /// Runs until it is stopped.
     pub async fn run(mut self, mut stop: watch::Receiver<bool>) {
         loop {
             tokio::select! {
@@ -128,7 +130,7 @@ impl GcWorker {
         }
     }
 
-    /// One look at the safe point, and what follows from it.
+    /// Polls the safe point once and sweeps the regions that need it.
     pub async fn look(&mut self) {
         match self.pd.gc_safe_point().await {
             Ok(safe_point) => self.scheduler.raise_safe_point(safe_point),
@@ -163,8 +165,8 @@ impl GcWorker {
                 Ok(sweep) => {
                     self.done.insert(region.id(), Swept { sweep, at: Instant::now(), version, written });
                 }
-                // It moved or changed: the next look sees what it has become.
-                Err(error) => tracing::debug!(%error, region_id = %region.id(), "garbage is left for later"),
+                // The region moved or changed; the next poll picks up its new state.
+                Err(error) => tracing::debug!(%error, region_id = %region.id(), "GC of the region postponed"),
             }
         }
     }
@@ -186,14 +188,14 @@ async fn collect_region(scheduler: &Scheduler, region: &metapb::Region, mut swee
             background::run(move || find_garbage(&snapshot, lower, &mut sweep).map(|found| (found, sweep)))
                 .await;
         let ((keys, next), counted) =
-            found.map_err(|e| Error::InvalidRequest(format!("the search for garbage stopped: {e}")))??;
+            found.map_err(|e| Error::InvalidRequest(format!("the GC scan was interrupted: {e}")))??;
         while !keys.is_empty() && scheduler.collect_garbage(&ctx, &keys, sweep.safe_point).await? {}
         (from, sweep) = (next, counted);
     }
     Ok(sweep)
 }
 
-/// The first keys at or after `lower` that have garbage, and where to go on.
+/// Returns the first batch of keys at or after `lower` that have garbage, and the key at which to resume.
 pub(crate) fn find_garbage(
     snapshot: &RegionSnapshot,
     lower: Vec<u8>,
@@ -234,7 +236,11 @@ pub(crate) fn find_garbage(
 }
 
 impl Scheduler {
-    /// Removes garbage of `keys` of one region; answers whether some is left.
+    /// Removes the garbage of `keys` in one region. Returns whether any remains.
+    ///
+    /// # Errors
+    ///
+    /// Fails on a region error or if storage cannot be read.
     pub async fn collect_garbage(
         &self,
         ctx: &kvrpcpb::Context,

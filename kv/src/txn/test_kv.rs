@@ -1,4 +1,4 @@
-//! Replication for tests: one region over a bare engine, every write applied at once.
+//! A `RaftKv` for tests: one unreplicated region on a bare engine, with every write applied immediately.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -30,20 +30,20 @@ pub struct TestKv {
     term: AtomicU64,
     writes: AtomicU64,
     changed: Arc<Changed>,
-    /// Changes are not noted, which is a fault.
+    /// Injected fault: changes are not reported to the dirty-key trackers.
     pub unnoted: AtomicBool,
     watch: Mutex<Option<Arc<dyn LockWatch>>>,
     records: Mutex<Option<Arc<dyn RecordWatch>>>,
-    /// Counts what is read from memory.
+    /// Counts the reads served from the version cache.
     pub known: Arc<Flow>,
-    /// A mistake: every fifth write is kept from who watches records.
+    /// Injected fault: every fifth write is hidden from the record observer.
     pub forgets: AtomicBool,
-    /// Reads everything in while a write is between being told and being visible.
+    /// A cache to fill between a write's announcement and its visibility.
     pub fills: Mutex<Option<Arc<VersionCache>>>,
     _dir: tempfile::TempDir,
 }
 
-/// Counts up from 1 000 000.
+/// A timestamp source that counts up from 1,000,000.
 #[derive(Default)]
 pub struct TestClock(AtomicU64);
 
@@ -82,12 +82,12 @@ impl TestKv {
         })
     }
 
-    /// As after losing and winning the leadership.
+    /// Simulates losing and regaining leadership.
     pub fn next_term(&self) {
         self.term.fetch_add(2, Ordering::SeqCst);
     }
 
-    /// Cuts the region's end off, as a split does.
+    /// Sets the region's end key and bumps its epoch, as a split or merge does.
     pub fn set_end(&self, end: &'static [u8]) {
         let mut region = self.region.lock();
         let mut changed = metapb::Region::clone(&region);
@@ -96,7 +96,8 @@ impl TestKv {
         *region = Arc::new(changed);
     }
 
-    /// What another region or a table file changed comes here with a command.
+    /// While set, writes bypass change tracking, like data from a merge or an SST file. Clearing it applies a
+    /// command that invalidates the whole region.
     pub fn change_elsewhere(&self, is_elsewhere: bool) {
         self.unnoted.store(is_elsewhere, Ordering::Relaxed);
         if !is_elsewhere {
@@ -173,7 +174,7 @@ impl TestKv {
         let cache = self.fills.lock().clone();
         let writes = self.writes.load(Ordering::SeqCst);
         if let Some(cache) = cache.as_ref().filter(|_| writes.is_multiple_of(7)) {
-            // As when others need the room.
+            // Simulate an eviction.
             cache.on_lost();
         }
         if let Some(filling) = cache.as_ref().and_then(|cache| cache.fill(Vec::new())) {
@@ -181,12 +182,12 @@ impl TestKv {
         }
     }
 
-    /// What is there.
+    /// Returns a snapshot of the current state.
     pub fn snapshot_now(&self) -> RegionSnapshot {
         self.try_snapshot(&kvrpcpb::Context::default()).unwrap().unwrap()
     }
 
-    /// Number of records in a column family.
+    /// Returns the number of records in a column family.
     pub fn count(&self, cf: Cf) -> usize {
         let snapshot = self.snapshot_now();
         let mut cursor = snapshot.iter(cf, Default::default());
@@ -200,7 +201,7 @@ impl TestKv {
     }
 }
 
-/// A scheduler over a fresh test region.
+/// Creates a scheduler over a fresh test region.
 pub fn test_scheduler() -> (Scheduler, Arc<TestKv>) {
     let kv = TestKv::new();
     let scheduler = Scheduler::new(kv.clone(), Arc::new(TestClock::default()));
@@ -222,7 +223,7 @@ impl RaftKv for TestKv {
     }
 
     async fn write(&self, ctx: &kvrpcpb::Context, data: WriteData) -> RegionResult<()> {
-        // Others get a turn between proposing and applying, as with real replication.
+        // Yield between proposal and apply, as real replication does.
         tokio::task::yield_now().await;
         if ctx.term != 0 && self.term.load(Ordering::SeqCst) > ctx.term + 1 {
             let stale_command = Some(errorpb::StaleCommand {});

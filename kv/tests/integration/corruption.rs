@@ -1,4 +1,5 @@
-//! Broken files: a store refuses to start and names the file, or it tolerates what a crash leaves; it never loses what it acknowledged.
+//! Tests with corrupted files. A store either refuses to start and names the file, or tolerates the damage
+//! that a crash can cause. It never loses an acknowledged write.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -39,14 +40,15 @@ fn flip(path: &Path, byte: usize, bit: u8) {
 
 const ENTRIES: usize = 40;
 
-/// A directory as a killed store leaves it: nothing flushed, everything acknowledged in the log.
+/// Prepares a directory as a killed store leaves it: nothing is flushed, and all acknowledged writes are in
+/// the log.
 async fn killed(dir: &Path) -> (Config, MemoryPd) {
     let (config, pd) = (config(dir), MemoryPd::new(7));
     let store = TestStore::start(&config, &pd).await;
     for i in 0..ENTRIES {
         store.put(format!("k{i:02}").as_bytes(), &[b'a' + (i % 26) as u8; 100]).await;
     }
-    // As it is on disk while the store runs: preallocated, with zeros behind the last record.
+    // Copy the log as it is while the store runs: preallocated, with zeros after the last record.
     let copy = dir.with_extension("copy");
     copy_dir(dir, &copy);
     store.crash().await;
@@ -75,7 +77,7 @@ async fn a_flipped_bit_of_the_raft_log_is_refused() {
         let dir = base.path().join(format!("flip{round}"));
         copy_dir(&original, &dir);
         let path = dir.join("raft").join(log.file_name().unwrap());
-        // Also the very last record, which a careless recovery would take for a torn one.
+        // Include the last record, which a naive recovery would mistake for a torn write.
         let byte = if round < 10 { used - 1 - round * 7 } else { rng.random_range(0..used) };
         flip(&path, byte, rng.random_range(0..8));
         let config = Config { data_dir: dir, ..config.clone() };
@@ -101,7 +103,7 @@ async fn a_torn_tail_is_tolerated_and_a_hole_is_not() {
         let (config, pd) = (Config { data_dir: dir, ..config.clone() }, pd.clone());
         async move { TestStore::try_start(&config, &pd).await }
     };
-    // Another append was on its way: its first bytes are there, the rest is not.
+    // Simulate a torn append, of which only the first bytes were written.
     let mut torn = data.clone();
     let record: Vec<u8> = data[used - 150..used].iter().map(|b| b ^ 0x5A).collect();
     let header = (1500_u64 << 8).to_be_bytes();
@@ -115,7 +117,7 @@ async fn a_torn_tail_is_tolerated_and_a_hole_is_not() {
     let store = start("cut", data[..used - 20].to_vec()).await.unwrap();
     assert!(count(&store).await >= ENTRIES - 1);
     store.close().await;
-    // Bytes in the middle are gone.
+    // Zero some bytes in the middle.
     let mut hole = data.clone();
     hole[used / 2..used / 2 + 64].fill(0);
     let error = start("hole", hole).await.err().unwrap();

@@ -1,8 +1,9 @@
-//! Deadlocks over several stores: one transaction of the circle is told at once, and nobody without one.
+//! Tests of cross-store deadlock detection: exactly one transaction in a cycle is aborted promptly, and none
+//! without a cycle.
 
 use std::time::{Duration, Instant};
 
-use crate::support::nodes::{Nodes, lock_request};
+use crate::support::nodes::{TestNodes, lock_request};
 use rutile_kv::config::Span;
 use rutile_kv::metrics;
 use rutile_kv::txn::lock_manager::deadlock::key_hash;
@@ -11,9 +12,9 @@ use rutile_proto::deadlock::deadlock_client::DeadlockClient;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::{KeyError, PessimisticRollbackRequest, WaitForEntry};
 
-/// Three regions, from "", "b" and "c" on, led by one node each.
-async fn three_regions() -> Nodes {
-    let nodes = Nodes::start(3, |config| config.resolved_ts.advance_interval = Span::ms(0)).await;
+/// Starts three regions, beginning at "", "b" and "c", each led by a different node.
+async fn three_regions() -> TestNodes {
+    let nodes = TestNodes::start(3, |config| config.resolved_ts.advance_interval = Span::ms(0)).await;
     for (i, key) in ["a", "b", "c"].into_iter().enumerate() {
         if i > 0 {
             nodes.split(key).await;
@@ -23,11 +24,11 @@ async fn three_regions() -> Nodes {
     nodes
 }
 
-/// Locks a key, waiting for it as a client does: as often as the store's patience ends.
-async fn lock(nodes: &Nodes, key: &str, txn: Timestamp) -> Result<(), KeyError> {
+/// Locks a key, retrying after each wait timeout as a client does.
+async fn lock(nodes: &TestNodes, key: &str, txn: Timestamp) -> Result<(), KeyError> {
     let deadline = Instant::now() + Duration::from_secs(60);
     loop {
-        assert!(Instant::now() < deadline, "{txn} waits for {key} in vain");
+        assert!(Instant::now() < deadline, "{txn} timed out waiting for {key}");
         let (leader, ctx) = nodes.wait_leader(key).await;
         let answer = nodes.nodes[leader].service().kv_pessimistic_lock(lock_request(&ctx, key, txn)).await;
         match answer.errors.into_iter().next() {
@@ -39,7 +40,7 @@ async fn lock(nodes: &Nodes, key: &str, txn: Timestamp) -> Result<(), KeyError> 
     }
 }
 
-async fn unlock(nodes: &Nodes, key: &str, txn: Timestamp) {
+async fn unlock(nodes: &TestNodes, key: &str, txn: Timestamp) {
     let (leader, ctx) = nodes.wait_leader(key).await;
     let request = PessimisticRollbackRequest {
         context: Some(ctx),
@@ -51,8 +52,9 @@ async fn unlock(nodes: &Nodes, key: &str, txn: Timestamp) {
     assert!(answer.errors.is_empty() && answer.region_error.is_none(), "{answer:?}");
 }
 
-/// Each of the transactions holds its key and asks for the next one's. One is told; it gives up, and the others go on.
-async fn circle(nodes: &Nodes, keys: &[&str]) {
+/// Makes each transaction hold its key and request the next one's. Exactly one must be aborted; it releases
+/// its lock and the others proceed.
+async fn circle(nodes: &TestNodes, keys: &[&str]) {
     let mut txns = Vec::new();
     for key in keys {
         let txn = nodes.timestamp().await;
@@ -70,7 +72,7 @@ async fn circle(nodes: &Nodes, keys: &[&str]) {
                 let deadlock = error.deadlock.unwrap_or_else(|| panic!("no deadlock: {}", error.abort));
                 assert_eq!(&deadlock.lock_key[..], next.as_bytes());
                 assert_eq!(deadlock.lock_ts, txns[(i + 1) % txns.len()].0);
-                // What it holds itself closes the circle.
+                // The key that the victim holds closes the cycle.
                 assert_eq!(&deadlock.deadlock_key[..], own.as_bytes());
                 assert_eq!(deadlock.deadlock_key_hash, key_hash(own.as_bytes()));
                 let mut waiting: Vec<u64> = deadlock.wait_chain.iter().map(|e| e.txn).collect();
@@ -87,8 +89,8 @@ async fn circle(nodes: &Nodes, keys: &[&str]) {
     });
     let results = futures::future::join_all(wants).await;
     let told: Vec<_> = results.iter().filter(|(told, _)| *told).collect();
-    assert_eq!(told.len(), 1, "one of {} is told", keys.len());
-    println!("a circle of {}: told after {:?}", keys.len(), told[0].1);
+    assert_eq!(told.len(), 1, "exactly one of {} is aborted", keys.len());
+    println!("cycle of {}: detected after {:?}", keys.len(), told[0].1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -97,14 +99,14 @@ async fn a_circle_over_stores_ends_before_and_after_the_detector_moved() {
     circle(&nodes, &["a1", "b1"]).await;
     circle(&nodes, &["b2", "c2"]).await;
     circle(&nodes, &["a3", "b3", "c3"]).await;
-    // Another store leads the first region: it knows nothing yet.
+    // Move the detector to another store, which starts with an empty graph.
     nodes.lead("a", 2).await;
     circle(&nodes, &["b4", "c4"]).await;
     circle(&nodes, &["a5", "b5", "c5"]).await;
     nodes.shutdown().await;
 }
 
-/// The detector goes away while one of the waits is known to it alone.
+/// The detector moves after one of the waits was reported to it.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_detector_is_told_of_old_waits() {
     let nodes = three_regions().await;
@@ -113,7 +115,7 @@ async fn a_new_detector_is_told_of_old_waits() {
     lock(&nodes, "c1", second).await.unwrap();
     let waits = lock(&nodes, "c1", first);
     let closes = async {
-        // The first wait is at the old detector by now.
+        // Wait until the first edge exists under the old detector.
         let waiting = || nodes.nodes[2].service().scheduler().lock_wait().waiting() == 1;
         crate::support::cluster::wait_until("the first one waits", waiting).await;
         nodes.lead("a", 1).await;
@@ -137,9 +139,10 @@ async fn a_new_detector_is_told_of_old_waits() {
     nodes.shutdown().await;
 }
 
-/// Keeps telling the detector, whoever it is, of a wait that is not there. Says when it is first known.
-async fn tell_forged(nodes: &Nodes, wait: &WaitForEntry, known: &tokio::sync::Notify) {
-    // The same wait the other way round is answered once the first one is known, and not kept.
+/// Keeps reporting a nonexistent wait to the current detector. Notifies `registered` once the detector has
+/// recorded it.
+async fn tell_forged(nodes: &TestNodes, wait: &WaitForEntry, known: &tokio::sync::Notify) {
+    // The reverse edge gets a response once the forged one is recorded, and is not stored itself.
     let probe = WaitForEntry {
         txn: wait.wait_for_txn,
         wait_for_txn: wait.txn,
@@ -163,7 +166,7 @@ async fn tell_forged(nodes: &Nodes, wait: &WaitForEntry, known: &tokio::sync::No
             continue;
         };
         let mut answers = answers.into_inner();
-        // It ends when another store becomes the detector.
+        // The stream ends when another store becomes the detector.
         while let Ok(Some(answer)) = answers.message().await {
             if answer.entry.is_some_and(|entry| entry.txn == wait.wait_for_txn) {
                 known.notify_one();
@@ -172,7 +175,7 @@ async fn tell_forged(nodes: &Nodes, wait: &WaitForEntry, known: &tokio::sync::No
     }
 }
 
-/// What the detector believes does not abort anybody when it is not so.
+/// A stale edge in the detector's graph must not abort any transaction.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_circle_that_is_not_there_aborts_nobody() {
     let nodes = three_regions().await;
@@ -185,7 +188,7 @@ async fn a_circle_that_is_not_there_aborts_nobody() {
         known.notified().await;
         let frees = async {
             let refuted = || metrics::DEADLOCKS_REFUTED.get() > before;
-            crate::support::cluster::wait_until("the circle is not confirmed", refuted).await;
+            crate::support::cluster::wait_until("the cycle is refuted", refuted).await;
             unlock(&nodes, "b1", first).await;
         };
         let (waits, ()) = futures::future::join(lock(&nodes, "b1", second), frees).await;

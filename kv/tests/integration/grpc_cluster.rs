@@ -1,4 +1,4 @@
-//! Stores as nodes with ports: raft messages and snapshots over gRPC.
+//! Tests of full store nodes that exchange Raft messages and snapshots over gRPC.
 
 use std::path::Path;
 use std::time::Duration;
@@ -31,7 +31,7 @@ async fn put(nodes: &[Option<Node>], key: &str, value: &[u8]) {
         }
         tokio::time::sleep(Duration::from_millis(25)).await;
     }
-    panic!("no store takes a write");
+    panic!("no store accepted the write");
 }
 
 async fn wait_value(node: &Node, key: &str, value: &[u8]) {
@@ -69,7 +69,7 @@ async fn three_nodes_replicate_over_the_network() {
         wait_value(node, "second", b"v").await;
     }
 
-    // Away for longer than the log reaches, and back at another address.
+    // Stop a node until the log is truncated past it, then restart it at a different address.
     nodes[2].take().unwrap().shutdown().await;
     for i in 0..100 {
         put(&nodes, &format!("k{i}"), &[b'x'; 20_000]).await;
@@ -84,7 +84,7 @@ async fn three_nodes_replicate_over_the_network() {
     wait_value(back, "k99", &[b'x'; 20_000]).await;
     wait_value(back, "cut", b"v").await;
 
-    // Two of three go on without the first, whoever led.
+    // The other two nodes continue without the first, whichever was leader.
     nodes[0].take().unwrap().shutdown().await;
     put(&nodes, "after", b"v").await;
     for node in nodes.iter().flatten() {

@@ -1,14 +1,14 @@
-//! Stale reads of a region that sleeps: they go on, and nobody wakes it for them.
+//! Tests that a hibernating region keeps serving stale reads without being woken.
 
 use std::time::{Duration, Instant};
 
 use rutile_kv::config::Span;
 use rutile_kv::metrics;
 
-use crate::support::nodes::{Nodes, value};
+use crate::support::nodes::{TestNodes, value};
 use crate::support::run_in_own_process;
 
-/// Waits until no raft message has been sent for a while; answers how many there were.
+/// Waits until no Raft message has been sent for a while, and returns the total sent so far.
 async fn asleep() -> u64 {
     let deadline = Instant::now() + Duration::from_secs(60);
     loop {
@@ -17,7 +17,7 @@ async fn asleep() -> u64 {
         if metrics::RAFT_MESSAGES_SENT.get() == before {
             return before;
         }
-        assert!(Instant::now() < deadline, "the region does not fall asleep");
+        assert!(Instant::now() < deadline, "the region did not hibernate");
     }
 }
 
@@ -27,7 +27,7 @@ fn a_sleeping_region_is_resolved_and_sleeps_on() {
 }
 
 async fn read_from_hibernating_region() {
-    let nodes = Nodes::start(3, |config| {
+    let nodes = TestNodes::start(3, |config| {
         config.raft.hibernate_ticks = 5;
         config.resolved_ts.advance_interval = Span::ms(30);
     })
@@ -51,7 +51,7 @@ async fn read_from_hibernating_region() {
         }
     }
     assert_eq!(metrics::RAFT_MESSAGES_SENT.get(), sent, "the region was woken");
-    // It is there all the same.
+    // The region still accepts writes.
     nodes.write("k", "w", nodes.timestamp().await).await;
     nodes.shutdown().await;
 }

@@ -1,6 +1,6 @@
-//! Table files that clients fill regions with: on one store and on three, over crashes, splits, and with a store away.
+//! Tests of SST ingestion on one and three stores, with crashes, splits and an unavailable store.
 
-use crate::support::cluster::{Cluster, wait_until};
+use crate::support::cluster::{TestCluster, wait_until};
 use crate::support::{MemoryPd, TestStore};
 use bytes::Bytes;
 use rutile_kv::config::Config;
@@ -12,7 +12,7 @@ use rutile_proto::key::{data_key, txn_pd_key};
 use rutile_proto::{codec, errorpb, metapb};
 
 const TS: u64 = 77;
-/// Does not fit into a write record.
+/// A value length that is too long to inline in a write record.
 const LONG: usize = 1000;
 
 fn key(i: usize) -> Bytes {
@@ -54,7 +54,7 @@ async fn ingest(
     Importer::new(store.store.clone()).ingest(&ctx, files).await
 }
 
-/// Whether a store's engine has a row as it was written.
+/// Returns whether a store's engine contains row `i` as it was written.
 fn has(store: &TestStore, i: usize) -> bool {
     let mut at = data_key(&txn_pd_key(&key(i)));
     codec::encode_u64_desc(&mut at, TS);
@@ -77,11 +77,11 @@ async fn files_outlive_a_crash_before_the_flush() {
     store.put(b"before", b"1").await;
     store.engine.flush().unwrap();
     let region = store.store.region_of_key(b"").unwrap();
-    // What is applied before the files is in memory only, and what comes after them, too.
+    // The writes before and after the ingestion are only in the memtable.
     store.put(b"memory", b"2").await;
     let files = write(&store, &region, 1, 0..1000);
     assert_eq!(files.iter().map(|file| file.total_kvs).collect::<Vec<_>>(), [143, 1000]);
-    // Nobody asks for these.
+    // These files are never ingested.
     write(&store, &region, 2, 0..10);
     ingest(&store, &region, files.clone()).await.unwrap();
     store.put(b"after", b"3").await;
@@ -94,11 +94,11 @@ async fn files_outlive_a_crash_before_the_flush() {
         .await;
     assert!((0..1000).all(|i| has(&store, i)));
     assert_eq!(store.get(b"memory").await.as_deref(), Some(&b"2"[..]));
-    assert_eq!(files_of(&config), 4, "an entry that has not come yet may name the others");
-    // Once more is no harm.
+    assert_eq!(files_of(&config), 4, "a future entry may still reference the other files");
+    // Ingestion is idempotent.
     ingest(&store, &region, files).await.unwrap();
     store.engine.flush().unwrap();
-    wait_until("flushed files go", || files_of(&config) == 2).await;
+    wait_until("flushed files are deleted", || files_of(&config) == 2).await;
     store.crash().await;
     let store = TestStore::start(&config, &pd).await;
     assert!((0..1000).all(|i| has(&store, i)));
@@ -130,7 +130,7 @@ async fn a_region_that_was_split_refuses_files() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_store_that_was_away_gets_a_snapshot() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = TestCluster::start(3).await;
     cluster.replicate(b"").await;
     let (leader, region) = cluster.wait_leader(b"").await;
     let away = (leader + 1) % 3;
@@ -146,9 +146,9 @@ async fn a_store_that_was_away_gets_a_snapshot() {
         assert!((0..500).all(|row| has(cluster.store(i), row)));
     }
     cluster.restart(away).await;
-    // Its log has the entry that names files which it has not.
+    // Its log has an entry that references files that it lacks.
     cluster.wait_value(away, b"after", Some(b"1")).await;
-    wait_until("all rows came", || (0..500).all(|row| has(cluster.store(away), row))).await;
+    wait_until("all rows are present", || (0..500).all(|row| has(cluster.store(away), row))).await;
     cluster.put(b"later", b"2").await;
     cluster.wait_value(away, b"later", Some(b"2")).await;
     cluster.shutdown().await;
@@ -156,7 +156,7 @@ async fn a_store_that_was_away_gets_a_snapshot() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_without_the_files_lets_another_lead() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = TestCluster::start(3).await;
     cluster.replicate(b"").await;
     let (leader, region) = cluster.wait_leader(b"").await;
     let (without, with) = ((leader + 1) % 3, (leader + 2) % 3);
@@ -164,11 +164,11 @@ async fn a_leader_without_the_files_lets_another_lead() {
     let files = write(cluster.store(leader), &region, 1, 0..500);
     ingest(cluster.store(leader), &region, files).await.unwrap();
     cluster.crash(leader).await;
-    // Whoever of the two is elected, what was acknowledged is there.
+    // Acknowledged data survives, whichever of the two is elected.
     cluster.put(b"after", b"1").await;
     for i in [with, without] {
         cluster.wait_value(i, b"after", Some(b"1")).await;
-        wait_until("all rows came", || (0..500).all(|row| has(cluster.store(i), row))).await;
+        wait_until("all rows are present", || (0..500).all(|row| has(cluster.store(i), row))).await;
     }
     cluster.restart(leader).await;
     cluster.wait_value(leader, b"after", Some(b"1")).await;

@@ -1,13 +1,13 @@
-//! Registers under random faults: every history that clients see must be one of a register.
+//! Linearizability test of registers under random faults.
 //!
-//! A run follows from its seed as far as threads allow; `LINEAR_SEEDS=17,42` replays seeds.
+//! A run is determined by its seed, apart from thread scheduling. `LINEAR_SEEDS=17,42` replays seeds.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::support::cluster::Cluster;
-use crate::support::net::{Fate, ends};
+use crate::support::cluster::TestCluster;
+use crate::support::net::{FilterAction, endpoints};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -22,7 +22,7 @@ const OPS_PER_KEY_MAX: usize = 120;
 const FAULTS: usize = 10;
 
 struct Run {
-    cluster: RwLock<Cluster>,
+    cluster: RwLock<TestCluster>,
     histories: Mutex<BTreeMap<usize, Vec<Op>>>,
     epoch: Instant,
     over: std::sync::atomic::AtomicBool,
@@ -33,7 +33,7 @@ impl Run {
         self.epoch.elapsed().as_nanos() as u64
     }
 
-    /// One operation at a store that may or may not lead.
+    /// Performs one operation on a store that may or may not be the leader.
     async fn operate(&self, key: usize, store: usize, write: Option<u64>, replica: bool) {
         let cluster = self.cluster.read().await;
         if !cluster.running().contains(&store) {
@@ -90,7 +90,7 @@ impl Run {
         }
     }
 
-    /// One fault, and its end.
+    /// Injects one fault and heals it.
     async fn fault(&self, rng: &mut StdRng) -> &'static str {
         let victim = rng.random_range(0..STORES);
         let span = Duration::from_millis(rng.random_range(50..600));
@@ -105,8 +105,8 @@ impl Run {
             1 => {
                 let deaf = rng.random_bool(0.5);
                 self.cluster.read().await.net.filter("one way", move |m| {
-                    let (from, to) = ends(m);
-                    if (if deaf { to } else { from }) == id { Fate::Drop } else { Fate::Pass }
+                    let (from, to) = endpoints(m);
+                    if (if deaf { to } else { from }) == id { FilterAction::Drop } else { FilterAction::Pass }
                 });
                 tokio::time::sleep(span).await;
                 self.cluster.read().await.net.heal();
@@ -117,10 +117,10 @@ impl Run {
                 self.cluster.read().await.net.filter("noise", move |_| {
                     let mut noise = noise.lock();
                     match noise.random_range(0..10) {
-                        0 => Fate::Drop,
-                        1 => Fate::Twice,
-                        2 | 3 => Fate::After(Duration::from_millis(noise.random_range(1..80))),
-                        _ => Fate::Pass,
+                        0 => FilterAction::Drop,
+                        1 => FilterAction::Duplicate,
+                        2 | 3 => FilterAction::Delay(Duration::from_millis(noise.random_range(1..80))),
+                        _ => FilterAction::Pass,
                     }
                 });
                 tokio::time::sleep(span).await;
@@ -137,7 +137,7 @@ impl Run {
                 "transfer"
             }
             _ => {
-                // Whoever waits for this store hears of its end at once.
+                // Stop the store first, so that its pending requests fail immediately.
                 self.cluster.read().await.store(victim).store.stop().await;
                 self.cluster.write().await.crash(victim).await;
                 tokio::time::sleep(span).await;
@@ -149,7 +149,7 @@ impl Run {
 }
 
 async fn run(seed: u64) {
-    let cluster = Cluster::start(STORES).await;
+    let cluster = TestCluster::start(STORES).await;
     cluster.replicate(b"").await;
     let run = Arc::new(Run {
         cluster: RwLock::new(cluster),
@@ -180,11 +180,11 @@ async fn run(seed: u64) {
     }
     let histories = run.histories.into_inner();
     let total: usize = histories.values().map(Vec::len).sum();
-    assert!(total > 100, "only {total} operations came through with seed {seed}");
+    assert!(total > 100, "only {total} operations completed with seed {seed}");
     for (key, ops) in &histories {
         assert!(
             is_linearizable(ops),
-            "seed {seed} (faults {faults:?}): no register r{key} behaves so; replay with LINEAR_SEEDS={seed}\n{ops:#?}"
+            "seed {seed} (faults {faults:?}): the history of register r{key} is not linearizable; replay with LINEAR_SEEDS={seed}\n{ops:#?}"
         );
     }
     cluster.shutdown().await;

@@ -1,4 +1,5 @@
-//! Many regions on one store are cheap: idle, in memory, and at start. One test alone in its process, because it measures it.
+//! Checks the idle CPU, memory and startup cost of many regions on one store. This test has its own binary
+//! because it measures the whole process.
 #![allow(unsafe_code)]
 
 use std::alloc::{GlobalAlloc, Layout, System};
@@ -12,7 +13,7 @@ use crate::support::{MemoryPd, TestStore, config, run_in_own_process};
 const REGIONS: usize = 10_000;
 const PER_SPLIT: usize = 200;
 const REGION_SIZE_BYTES_MAX: usize = 4096;
-/// Less is called idle.
+/// CPU usage below this counts as idle.
 const IDLE_CPU_PERCENT: f64 = 2.5;
 
 /// Bytes allocated and not freed.
@@ -20,17 +21,17 @@ static LIVE: AtomicUsize = AtomicUsize::new(0);
 
 struct Counting;
 
-// SAFETY: every call goes to the system's allocator unchanged.
+// SAFETY: every call is forwarded unchanged to the system allocator.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         LIVE.fetch_add(layout.size(), Ordering::Relaxed);
-        // SAFETY: as our caller promised.
+        // SAFETY: the caller upholds the contract of `GlobalAlloc::alloc`.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn dealloc(&self, ptr: *mut u8, layout: Layout) {
         LIVE.fetch_sub(layout.size(), Ordering::Relaxed);
-        // SAFETY: as our caller promised.
+        // SAFETY: the caller upholds the contract of `GlobalAlloc::dealloc`.
         unsafe { System.dealloc(ptr, layout) }
     }
 }
@@ -38,7 +39,7 @@ unsafe impl GlobalAlloc for Counting {
 #[global_allocator]
 static ALLOCATOR: Counting = Counting;
 
-/// Time of all threads on a processor.
+/// Returns the CPU time of all threads in the process.
 fn cpu() -> Duration {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap();
     let fields: Vec<&str> = stat.rsplit_once(')').unwrap().1.split_whitespace().collect();
@@ -70,7 +71,7 @@ async fn measure_idle_regions() {
     let took = start.elapsed();
     assert!(store.store.regions().iter().all(|(_, leads)| *leads));
 
-    // Once the first heartbeats are out and the regions rest, nothing goes on.
+    // The store is idle once the first heartbeats are sent and the peers are unloaded.
     let (mut last, mut idle, mut each) = (cpu(), f64::MAX, usize::MAX);
     for _ in 0..60 {
         let at = Instant::now();

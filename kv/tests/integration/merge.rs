@@ -1,15 +1,15 @@
-//! Merges of regions with several peers.
+//! Tests of merging replicated regions.
 
 use std::time::Duration;
 
-use crate::support::cluster::{Cluster, wait_until};
+use crate::support::cluster::{TestCluster, wait_until};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use rutile_kv::raftstore::RaftKv;
 use rutile_proto::metapb;
 
-/// Merges the region of one key into that of another, when both leaders are where they can.
-async fn merge(cluster: &Cluster, source: &[u8], target: &[u8]) {
+/// Merges the region of `source` into the region of `target`, retrying until it succeeds.
+async fn merge(cluster: &TestCluster, source: &[u8], target: &[u8]) {
     for _ in 0..400 {
         let (leader, region) = cluster.wait_leader(source).await;
         let (_, into) = cluster.wait_leader(target).await;
@@ -22,11 +22,11 @@ async fn merge(cluster: &Cluster, source: &[u8], target: &[u8]) {
     panic!("the regions do not merge");
 }
 
-fn regions(cluster: &Cluster, i: usize) -> Vec<metapb::Region> {
+fn regions(cluster: &TestCluster, i: usize) -> Vec<metapb::Region> {
     cluster.store(i).store.regions().into_iter().map(|(r, _)| (*r).clone()).collect()
 }
 
-async fn wait_regions(cluster: &Cluster, stores: &[usize], count: usize) {
+async fn wait_regions(cluster: &TestCluster, stores: &[usize], count: usize) {
     for i in stores {
         wait_until(&format!("store {i} has {count} regions"), || {
             let regions = regions(cluster, *i);
@@ -39,7 +39,7 @@ async fn wait_regions(cluster: &Cluster, stores: &[usize], count: usize) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn neighbours_become_one_on_all_stores() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = TestCluster::start(3).await;
     cluster.replicate(b"").await;
     let (leader, _) = cluster.wait_leader(b"").await;
     cluster.store(leader).split(&[b"g", b"p"]).await;
@@ -69,7 +69,7 @@ async fn neighbours_become_one_on_all_stores() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_store_that_missed_a_merge_follows() {
     for cut in [false, true] {
-        let cluster = Cluster::start(3).await;
+        let cluster = TestCluster::start(3).await;
         cluster.replicate(b"").await;
         let (leader, _) = cluster.wait_leader(b"").await;
         cluster.store(leader).split(&[b"m"]).await;
@@ -110,7 +110,7 @@ async fn a_store_that_missed_a_merge_follows() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn splits_and_merges_under_load_and_faults_lose_nothing() {
-    let cluster = Cluster::start(3).await;
+    let cluster = TestCluster::start(3).await;
     cluster.replicate(b"").await;
     let mut rng = StdRng::seed_from_u64(7);
     let load = async {

@@ -1,4 +1,4 @@
-//! A store's replication with single-voter regions: reads, writes, splits, restarts, crashes.
+//! Tests of the raftstore with single-voter regions: reads, writes, splits, restarts and crashes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -50,7 +50,7 @@ async fn restarts_and_crashes_keep_acknowledged_writes() {
     for life in 0..12 {
         let store = TestStore::start(&config, &pd).await;
         for (key, value) in &model {
-            assert_eq!(store.get(key).await.as_deref(), Some(&value[..]), "life {life}, key {key:?}");
+            assert_eq!(store.get(key).await.as_deref(), Some(&value[..]), "run {life}, key {key:?}");
         }
         for i in 0..rng.random_range(1..200) {
             let key = format!("key{:04}", rng.random_range(0..500)).into_bytes();
@@ -78,7 +78,7 @@ async fn restarts_and_crashes_keep_acknowledged_writes() {
     }
 }
 
-/// Waits until there are so many regions, and all have their leaders.
+/// Waits until there are `count` regions and all of them have a leader.
 async fn all_lead(store: &TestStore, count: usize) {
     let done = || {
         let regions = store.store.regions();
@@ -124,7 +124,7 @@ async fn splits_under_concurrent_writes_lose_nothing() {
     read_all(&store).await;
     Arc::into_inner(store).unwrap().crash().await;
     let store = TestStore::start(&config, &pd).await;
-    // What only memory held is applied again, splits among it.
+    // Unflushed entries, including splits, are replayed.
     all_lead(&store, 20).await;
     read_all(&store).await;
     store.close().await;
@@ -140,11 +140,11 @@ async fn stale_epochs_and_foreign_keys_are_refused() {
     let error = store.store.try_snapshot(&old).unwrap().unwrap_err().epoch_not_match.unwrap();
     let mut bounds: Vec<_> = error.current_regions.iter().map(|r| r.start_key.clone()).collect();
     bounds.sort();
-    assert_eq!(bounds, ["", "m"], "the error tells of both pieces");
+    assert_eq!(bounds, ["", "m"], "the error lists both regions");
     let put = |key: &'static str| WriteData::new(vec![Modify::Put(Cf::Default, key.into(), "v".into())]);
     assert!(store.store.write(&old, put("x")).await.unwrap_err().epoch_not_match.is_some());
     assert!(store.store.write(&store.ctx(b"a"), put("x")).await.unwrap_err().key_not_in_region.is_some());
-    assert_eq!(store.split(&[b"m"]).await.len(), 1, "a bound that is there already is no cut");
+    assert_eq!(store.split(&[b"m"]).await.len(), 1, "splitting at an existing boundary is a no-op");
     store.close().await;
 }
 
@@ -262,7 +262,7 @@ async fn a_full_disk_refuses_writes_and_serves_reads() {
     assert!(error.disk_full.is_some() && error.message.contains("full"), "{error:?}");
     assert_eq!(store.get(b"k").await.unwrap(), "v");
     store.close().await;
-    // What frees room may use the reserve.
+    // Writes that free space may use the reserve.
     config.raft.disk_reserve = ByteSize(fs2::available_space(dir.path()).unwrap() * 2);
     let store = TestStore::start(&config, &pd).await;
     let put = WriteData::new(vec![Modify::Put(Cf::Default, "k".into(), "w".into())]);
@@ -283,5 +283,5 @@ async fn logs_and_data_of_different_stores_are_refused() {
     std::fs::rename(one.path().join("db"), one.path().join("old")).unwrap();
     std::fs::rename(two.path().join("db"), one.path().join("db")).unwrap();
     let error = TestStore::try_start(&config(one.path()), &pd).await.err().unwrap();
-    assert!(error.contains("does not belong together"), "{error}");
+    assert!(error.contains("is inconsistent"), "{error}");
 }

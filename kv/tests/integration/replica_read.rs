@@ -1,10 +1,11 @@
-//! Reads of followers: as good as those of the leader, and stale ones that ask nobody.
+//! Tests of follower reads, which are as consistent as leader reads, and of stale reads, which are served
+//! locally.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::support::nodes::{Nodes, value};
+use crate::support::nodes::{TestNodes, value};
 use bytes::Bytes;
 use rutile_kv::config::{Config, Span};
 use rutile_kv::mvcc::key::Key;
@@ -26,8 +27,8 @@ fn without_resolving(config: &mut Config) {
     config.resolved_ts.advance_interval = Span::ms(0);
 }
 
-/// A read at a node, as often as it takes until a region answers.
-async fn read(nodes: &Nodes, i: usize, key: &str, ts: Timestamp, kind: fn(&mut Context)) -> GetResponse {
+/// Reads from node `i`, retrying on region errors.
+async fn read(nodes: &TestNodes, i: usize, key: &str, ts: Timestamp, kind: fn(&mut Context)) -> GetResponse {
     let deadline = Instant::now() + Duration::from_secs(60);
     loop {
         let answer = nodes.get(i, key, ts, kind).await;
@@ -41,7 +42,7 @@ async fn read(nodes: &Nodes, i: usize, key: &str, ts: Timestamp, kind: fn(&mut C
 
 #[tokio::test(flavor = "multi_thread")]
 async fn followers_see_every_acknowledged_write() {
-    let nodes = Nodes::start(3, without_resolving).await;
+    let nodes = TestNodes::start(3, without_resolving).await;
     nodes.lead("k", 0).await;
     for round in 0..40 {
         let text = format!("v{round}");
@@ -63,7 +64,7 @@ async fn followers_see_every_acknowledged_write() {
         assert_eq!(batch.pairs.len(), 1, "{batch:?}");
         assert_eq!(batch.pairs[0].value, text);
     }
-    // Raw reads as well.
+    // Raw reads work on followers too.
     let (leader, ctx) = nodes.wait_leader("raw").await;
     let put =
         RawPutRequest { context: Some(ctx), key: "raw".into(), value: "v".into(), ..Default::default() };
@@ -75,21 +76,21 @@ async fn followers_see_every_acknowledged_write() {
         let answer = nodes.nodes[i].service().raw_get(get).await;
         assert_eq!(&answer.value[..], b"v", "node {i}: {answer:?}");
     }
-    // Not asked for, a follower refuses.
+    // A follower rejects a read that is not marked as a follower read.
     let refused = nodes.get(1, "k", nodes.timestamp().await, |_| ()).await;
     assert!(refused.region_error.unwrap().not_leader.is_some());
     nodes.shutdown().await;
 }
 
-/// A transaction in one phase takes its commit timestamp from what the leader knows of reads. One that the leader does not
-/// hear of is overtaken.
+/// A 1PC transaction derives its commit timestamp from the leader's `max_ts`, so it could commit below a read
+/// that the leader does not know about.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_leader_hears_of_a_followers_read() {
-    let nodes = Nodes::start(3, without_resolving).await;
+    let nodes = TestNodes::start(3, without_resolving).await;
     nodes.lead("k", 0).await;
     nodes.write("k", "old", nodes.timestamp().await).await;
 
-    // Replication alone: the data are up to date, but the read's timestamp is not told.
+    // A plain Raft read index gives up-to-date data, but does not report the read timestamp to the leader.
     let read_ts = Timestamp(nodes.timestamp().await.0 + 1_000);
     let ctx = Context { replica_read: true, ..nodes.context(1, "k") };
     let untold = nodes.nodes[1].raft().snapshot(&ctx).await.unwrap();
@@ -106,10 +107,10 @@ async fn the_leader_hears_of_a_followers_read() {
     nodes.shutdown().await;
 }
 
-/// A write whose commit timestamp is chosen, but which no follower has: the read waits for it, or meets it as a lock.
+/// A write has its commit timestamp but is not yet replicated. The read waits for it or reports it as a lock.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_followers_read_waits_for_writes_in_flight() {
-    let nodes = Nodes::start(3, without_resolving).await;
+    let nodes = TestNodes::start(3, without_resolving).await;
     nodes.lead("k", 0).await;
     let start_ts = nodes.timestamp().await;
     let leader = nodes.nodes[0].service();
@@ -118,12 +119,12 @@ async fn a_followers_read_waits_for_writes_in_flight() {
     lock.use_async_commit = true;
     in_flight.add(&Key::from_raw(&Bytes::from("k")), &mut lock);
     let before = Timestamp(lock.min_commit_ts.0 - 1);
-    assert_eq!(value(&read(&nodes, 1, "k", before, replica).await), None, "not its business");
+    assert_eq!(value(&read(&nodes, 1, "k", before, replica).await), None, "an earlier read is not blocked");
 
     let after = Timestamp(lock.min_commit_ts.0 + 10);
     let answer = read(&nodes, 1, "k", after, replica).await;
     assert_eq!(answer.error.expect("locked").locked.expect("locked").lock_version, start_ts.0);
-    // The same over the wire, with ranges.
+    // Repeat the check over gRPC, with key ranges.
     let mut client =
         TikvClient::connect(format!("http://{}", nodes.pd.address_of(nodes.nodes[0].store_id().get())))
             .await
@@ -144,7 +145,7 @@ async fn a_followers_read_waits_for_writes_in_flight() {
     let answer = follower.read_index(request).await.unwrap().into_inner();
     assert!(answer.region_error.expect("not its leader").not_leader.is_some());
 
-    // It is waited for, not for ever.
+    // The read proceeds once the in-flight lock is released.
     let waiting = async { value(&read(&nodes, 1, "k", Timestamp(after.0 + 10), replica).await) };
     let released = async {
         tokio::task::yield_now().await;
@@ -157,7 +158,7 @@ async fn a_followers_read_waits_for_writes_in_flight() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stale_reads_are_bounded_by_locks() {
-    let nodes = Nodes::start(3, |config| config.resolved_ts.advance_interval = Span::ms(20)).await;
+    let nodes = TestNodes::start(3, |config| config.resolved_ts.advance_interval = Span::ms(20)).await;
     nodes.lead("k", 0).await;
     let first = nodes.write("k", "first", nodes.timestamp().await).await;
     let old = nodes.timestamp().await;
@@ -168,7 +169,7 @@ async fn stale_reads_are_bounded_by_locks() {
         let safe_ts = future.region_error.unwrap().data_is_not_ready.unwrap().safe_ts;
         assert!(safe_ts >= old.0);
     }
-    // Two phases with time between them.
+    // Run a two-phase commit with a pause between the phases.
     let start_ts = nodes.timestamp().await;
     let answer = nodes.prewrite("k", |request| request.start_version = start_ts.0).await;
     assert!(answer.errors.is_empty(), "{answer:?}");
@@ -203,16 +204,17 @@ async fn stale_reads_are_bounded_by_locks() {
     nodes.shutdown().await;
 }
 
-/// What stale reads saw while everything moved is what the leader says of that time afterwards.
+/// Stale reads taken during splits and leader transfers must match what the leader later returns for the same
+/// timestamp.
 #[tokio::test(flavor = "multi_thread")]
 async fn stale_reads_under_load_are_never_wrong() {
-    let nodes = Arc::new(Nodes::start(3, |config| config.resolved_ts.advance_interval = Span::ms(10)).await);
+    let nodes = Arc::new(TestNodes::start(3, |config| config.resolved_ts.advance_interval = Span::ms(10)).await);
     let stop = Arc::new(AtomicBool::new(false));
     let writers: Vec<_> =
         (0..3).map(|n| tokio::spawn(write_on(Arc::clone(&nodes), Arc::clone(&stop), n))).collect();
     let readers: Vec<_> =
         (0..3).map(|i| tokio::spawn(read_on(Arc::clone(&nodes), Arc::clone(&stop), i))).collect();
-    // Splits and changes of leaders meanwhile.
+    // Split regions and transfer leaders concurrently.
     for (key, leader) in [("k1", 1), ("k0", 2), ("k2", 0), ("k0", 1), ("k1", 0)] {
         if leader != 2 {
             nodes.split(key).await;
@@ -239,8 +241,8 @@ async fn stale_reads_under_load_are_never_wrong() {
     Arc::into_inner(nodes).unwrap().shutdown().await;
 }
 
-/// Writes one key again and again, in one phase or two.
-async fn write_on(nodes: Arc<Nodes>, stop: Arc<AtomicBool>, n: usize) {
+/// Writes one key repeatedly, mixing one-phase and two-phase commits.
+async fn write_on(nodes: Arc<TestNodes>, stop: Arc<AtomicBool>, n: usize) {
     let key = format!("k{n}");
     let mut round = 0;
     while !stop.load(Ordering::SeqCst) {
@@ -275,9 +277,9 @@ async fn write_on(nodes: Arc<Nodes>, stop: Arc<AtomicBool>, n: usize) {
     }
 }
 
-/// Stale reads at one node: what was found of which key at which time.
+/// Performs stale reads on one node and returns each key, timestamp and value read.
 async fn read_on(
-    nodes: Arc<Nodes>,
+    nodes: Arc<TestNodes>,
     stop: Arc<AtomicBool>,
     i: usize,
 ) -> Vec<(String, Timestamp, Option<Bytes>)> {
@@ -289,7 +291,7 @@ async fn read_on(
         let key = format!("k{}", round % 3);
         let answer = nodes.get(i, &key, asked, stale).await;
         match &answer.region_error {
-            // What it can serve right now is the most interesting.
+            // Reads at the current safe timestamp are the most likely to expose a bug.
             Some(e) => {
                 let safe = e.data_is_not_ready.as_ref().map_or(0, |e| e.safe_ts);
                 asked = if safe == 0 { nodes.timestamp().await } else { Timestamp(safe) };
@@ -308,7 +310,7 @@ async fn read_on(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_without_its_leader_serves_stale_reads_only() {
-    let nodes = Nodes::start(2, |config| config.resolved_ts.advance_interval = Span::ms(20)).await;
+    let nodes = TestNodes::start(2, |config| config.resolved_ts.advance_interval = Span::ms(20)).await;
     nodes.lead("k", 0).await;
     nodes.write("k", "v", nodes.timestamp().await).await;
     let ts = nodes.timestamp().await;

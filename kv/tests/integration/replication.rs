@@ -1,4 +1,4 @@
-//! Regions with several peers: elections, partitions, catching up, changes of members.
+//! Tests of replicated regions: elections, partitions, catch-up and membership changes.
 
 use std::time::{Duration, Instant};
 
@@ -13,12 +13,12 @@ use rutile_proto::kvrpcpb::Context;
 use rutile_proto::metapb::PeerRole;
 use rutile_proto::pdpb;
 
-use crate::support::cluster::{Cluster, wait_until};
-use crate::support::net::{Fate, ends, kind};
+use crate::support::cluster::{TestCluster, wait_until};
+use crate::support::net::{FilterAction, endpoints, kind};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_leader_has_all_acknowledged_writes() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = TestCluster::start(3).await;
     cluster.replicate(b"").await;
     for i in 0..100 {
         cluster.put(format!("k{i}").as_bytes(), b"v").await;
@@ -38,7 +38,7 @@ async fn a_new_leader_has_all_acknowledged_writes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_minority_neither_writes_nor_reads() {
-    let cluster = Cluster::start(3).await;
+    let cluster = TestCluster::start(3).await;
     cluster.replicate(b"").await;
     cluster.put(b"k", b"old").await;
     let (old, _) = cluster.wait_leader(b"k").await;
@@ -47,7 +47,7 @@ async fn a_minority_neither_writes_nor_reads() {
     assert!(!matches!(lost, Ok(Ok(()))), "a minority acknowledged a write");
     wait_until("the others elect", || cluster.leader(b"k").is_some_and(|(i, _)| i != old)).await;
     cluster.put(b"k", b"new").await;
-    // The old leader's lease is over before another is elected; it cannot confirm its leadership.
+    // The old leader's lease expires before a new leader is elected, and it cannot confirm its leadership.
     let stale = tokio::time::timeout(Duration::from_secs(1), cluster.try_get(old, b"k", false)).await;
     assert!(!matches!(stale, Ok(Ok(_))), "a minority served a read");
     cluster.net.heal();
@@ -57,12 +57,12 @@ async fn a_minority_neither_writes_nor_reads() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_end_when_their_leader_has_lost_its_quorum() {
-    let cluster = Cluster::start(3).await;
+    let cluster = TestCluster::start(3).await;
     cluster.replicate(b"").await;
     let (old, _) = cluster.wait_leader(b"k").await;
     cluster.net.isolate(&[cluster.id(old)]);
     let lost = tokio::time::timeout(Duration::from_secs(10), cluster.try_put(old, b"k", b"lost")).await;
-    let error = lost.expect("whoever waits for the write holds the key's latch").unwrap_err();
+    let error = lost.expect("the write must time out, because its caller holds the key's latch").unwrap_err();
     assert!(error.undetermined_result.is_some(), "{error:?}");
     cluster.net.heal();
     cluster.put(b"k", b"new").await;
@@ -72,19 +72,19 @@ async fn writes_end_when_their_leader_has_lost_its_quorum() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_whose_disk_is_slow_for_a_moment_stays() {
-    let cluster = Cluster::start(3).await;
+    let cluster = TestCluster::start(3).await;
     cluster.replicate(b"").await;
     let (leader, region) = cluster.wait_leader(b"").await;
     let term = |i: usize| cluster.store(i).store.peer_state(region.id()).unwrap().term;
     let before = term(leader);
     let (from, once) = (cluster.id(leader), std::sync::atomic::AtomicBool::new(true));
-    // The transport is called on the store thread, which then does not go on, as when it waits for its disk. Followers elect after
-    // half a second at most.
+    // The transport runs on the store thread, so sleeping here stalls it like a slow disk. Followers would
+    // start an election within half a second.
     cluster.net.filter("stuck", move |m| {
-        if ends(m).0 == from && once.swap(false, std::sync::atomic::Ordering::SeqCst) {
+        if endpoints(m).0 == from && once.swap(false, std::sync::atomic::Ordering::SeqCst) {
             std::thread::sleep(Duration::from_millis(700));
         }
-        Fate::Pass
+        FilterAction::Pass
     });
     let begun = Instant::now();
     cluster.put(b"k", b"v").await;
@@ -95,7 +95,7 @@ async fn a_leader_whose_disk_is_slow_for_a_moment_stays() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn forged_messages_stop_nobody() {
-    let cluster = Cluster::start(3).await;
+    let cluster = TestCluster::start(3).await;
     cluster.replicate(b"").await;
     let (leader, region) = cluster.wait_leader(b"").await;
     let peer = |i: usize| region.peers.iter().find(|p| p.store_id == cluster.id(i)).copied();
@@ -135,13 +135,13 @@ async fn forged_messages_stop_nobody() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_one_way_partition_does_not_depose_the_leader() {
-    let cluster = Cluster::start(3).await;
+    let cluster = TestCluster::start(3).await;
     cluster.replicate(b"").await;
     let (leader, region) = cluster.wait_leader(b"").await;
     let term = cluster.store(leader).store.check(&cluster.store(leader).ctx(b"")).unwrap().1;
     let follower = (leader + 1) % 3;
     let to = cluster.id(follower);
-    cluster.net.filter("deaf", move |m| if ends(m).1 == to { Fate::Drop } else { Fate::Pass });
+    cluster.net.filter("block inbound", move |m| if endpoints(m).1 == to { FilterAction::Drop } else { FilterAction::Pass });
     for i in 0..20 {
         cluster.put(format!("k{i}").as_bytes(), b"v").await;
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -150,13 +150,13 @@ async fn a_one_way_partition_does_not_depose_the_leader() {
     cluster.wait_value(follower, b"k19", Some(b"v")).await;
     let (now, _) = cluster.wait_leader(b"").await;
     let after = cluster.store(now).store.check(&cluster.store(now).ctx(b"")).unwrap().1;
-    assert_eq!((now, after), (leader, term), "region {}: a deaf follower disturbed its leader", region.id);
+    assert_eq!((now, after), (leader, term), "region {}: a partitioned follower disrupted its leader", region.id);
     cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn followers_catch_up_from_the_log_and_from_snapshots() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = TestCluster::start(3).await;
     cluster.replicate(b"").await;
     let (leader, _) = cluster.wait_leader(b"").await;
     let away = (leader + 1) % 3;
@@ -185,10 +185,10 @@ async fn followers_catch_up_from_the_log_and_from_snapshots() {
     cluster.put(b"cut", b"v").await;
     cluster.restart(away).await;
     cluster.wait_value(away, b"cut", Some(b"v")).await;
-    assert!(cluster.net.snapshots() > snapshots, "the log was cut: only a snapshot helps");
+    assert!(cluster.net.snapshots() > snapshots, "the log was truncated, so a snapshot is required");
     assert_eq!(cluster.local(away, b"gone"), None, "a snapshot replaces what was there");
     assert_eq!(cluster.local(away, b"s199").unwrap().len(), 1000);
-    // What came by snapshot survives a crash, and the peer takes part.
+    // Data received by snapshot survives a crash, and the peer keeps replicating.
     cluster.crash(away).await;
     cluster.restart(away).await;
     cluster.put(b"again", b"v").await;
@@ -201,7 +201,7 @@ async fn followers_catch_up_from_the_log_and_from_snapshots() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn members_change_under_load() {
-    let cluster = Cluster::start(4).await;
+    let cluster = TestCluster::start(4).await;
     cluster.put(b"first", b"v").await;
     let load = async {
         let mut n = 0;
@@ -234,7 +234,7 @@ async fn members_change_under_load() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_peer_removed_while_away_destroys_itself() {
-    let mut cluster = Cluster::start(4).await;
+    let mut cluster = TestCluster::start(4).await;
     cluster.replicate(b"").await;
     cluster.transfer(b"", 0).await;
     cluster.crash(3).await;
@@ -243,7 +243,7 @@ async fn a_peer_removed_while_away_destroys_itself() {
     cluster.restart(3).await;
     wait_until("the peer learns that it is gone", || cluster.peer(3, b"").is_none()).await;
     wait_until("its data is gone", || cluster.local(3, b"replicated").is_none()).await;
-    // It stays away after a crash, and a later peer on the same store is a new one.
+    // The peer stays removed after a crash, and a later peer on the same store is a new one.
     cluster.crash(3).await;
     cluster.restart(3).await;
     wait_until("the peer is gone", || cluster.peer(3, b"").is_none()).await;
@@ -255,7 +255,7 @@ async fn a_peer_removed_while_away_destroys_itself() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_joint_configuration_outlives_its_leader() {
-    let mut cluster = Cluster::start(4).await;
+    let mut cluster = TestCluster::start(4).await;
     for i in 1..3 {
         cluster.add_peer(b"", i).await;
     }
@@ -270,7 +270,7 @@ async fn a_joint_configuration_outlives_its_leader() {
     assert!(joint.peers.iter().any(|p| p.role() == PeerRole::IncomingVoter));
     cluster.crash(0).await;
     cluster.put(b"k", b"2").await;
-    // A leader does not take the vote from itself.
+    // A leader cannot demote itself.
     cluster.transfer(b"", 1).await;
     let left = cluster.change(b"", &[]).await;
     let role = |id: u64| left.peers.iter().find(|p| p.id == id).unwrap().role();
@@ -282,7 +282,7 @@ async fn a_joint_configuration_outlives_its_leader() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_placement_driver_changes_members_and_leaders() {
-    let cluster = Cluster::start(3).await;
+    let cluster = TestCluster::start(3).await;
     cluster.put(b"k", b"v").await;
     let (_, region) = cluster.wait_leader(b"").await;
     let id = region.id;
@@ -322,7 +322,7 @@ async fn the_placement_driver_changes_members_and_leaders() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn followers_serve_reads_that_the_leader_confirms() {
-    let cluster = Cluster::start(3).await;
+    let cluster = TestCluster::start(3).await;
     cluster.replicate(b"").await;
     let (leader, _) = cluster.wait_leader(b"").await;
     for n in 0..30 {
@@ -337,9 +337,9 @@ async fn followers_serve_reads_that_the_leader_confirms() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn regions_split_on_all_stores() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = TestCluster::start(3).await;
     cluster.replicate(b"").await;
-    // A follower that hears nothing of the split gets the pieces later.
+    // A follower that misses the split gets the new regions later.
     let (leader, _) = cluster.wait_leader(b"").await;
     let late = (leader + 1) % 3;
     cluster.net.isolate(&[cluster.id(late)]);
@@ -373,16 +373,16 @@ async fn regions_split_on_all_stores() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn lost_repeated_and_late_messages_do_no_harm() {
-    let cluster = Cluster::start(3).await;
+    let cluster = TestCluster::start(3).await;
     cluster.replicate(b"").await;
     let count = std::sync::atomic::AtomicU64::new(0);
     cluster.net.filter("chaos", move |m| {
         let n = count.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         match n % 7 {
-            1 if kind(m) != MessageType::MsgSnapshot => Fate::Drop,
-            3 => Fate::Twice,
-            5 => Fate::After(Duration::from_millis(n % 40)),
-            _ => Fate::Pass,
+            1 if kind(m) != MessageType::MsgSnapshot => FilterAction::Drop,
+            3 => FilterAction::Duplicate,
+            5 => FilterAction::Delay(Duration::from_millis(n % 40)),
+            _ => FilterAction::Pass,
         }
     });
     for n in 0..150 {
@@ -399,17 +399,17 @@ async fn lost_repeated_and_late_messages_do_no_harm() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn idle_regions_sleep_and_wake() {
-    let mut cluster = Cluster::start_with(3, |config| config.raft.hibernate_ticks = 8).await;
+    let mut cluster = TestCluster::start_with(3, |config| config.raft.hibernate_ticks = 8).await;
     cluster.replicate(b"").await;
     let sent = std::sync::Arc::new(std::sync::atomic::AtomicU64::new(0));
     let counted = std::sync::Arc::clone(&sent);
     cluster.net.filter("count", move |_| {
         counted.fetch_add(1, std::sync::atomic::Ordering::SeqCst);
-        Fate::Pass
+        FilterAction::Pass
     });
-    // Silence for many heartbeat intervals.
+    // Wait until no message is sent for many heartbeat intervals.
     let (mut last, mut since) = (0, Instant::now());
-    wait_until("nobody sends", || {
+    wait_until("the region hibernates", || {
         let now = sent.load(std::sync::atomic::Ordering::SeqCst);
         if now != last {
             (last, since) = (now, Instant::now());
@@ -424,7 +424,7 @@ async fn idle_regions_sleep_and_wake() {
         cluster.wait_value(i, b"awake", Some(b"v")).await;
     }
     let (mut last, mut since) = (0, Instant::now());
-    wait_until("nobody sends again", || {
+    wait_until("the region hibernates again", || {
         let now = sent.load(std::sync::atomic::Ordering::SeqCst);
         if now != last {
             (last, since) = (now, Instant::now());
@@ -432,7 +432,7 @@ async fn idle_regions_sleep_and_wake() {
         since.elapsed() > Duration::from_secs(2)
     })
     .await;
-    // A dead leader is noticed by those who sleep.
+    // Hibernating followers detect a dead leader.
     cluster.crash(leader).await;
     wait_until("another leads", || cluster.leader(b"").is_some_and(|(i, _)| i != leader)).await;
     cluster.put(b"after", b"v").await;
@@ -441,18 +441,18 @@ async fn idle_regions_sleep_and_wake() {
     cluster.shutdown().await;
 }
 
-/// The key of a version in the write family.
+/// Returns the `write` CF key of the test key's version at `ts`.
 fn version(ts: u64) -> Vec<u8> {
     rutile_kv::mvcc::key::Key::from_raw(&"versioned".into()).at(Timestamp(ts))
 }
 
-/// How many of them each store has.
-fn versions(cluster: &Cluster) -> [usize; 3] {
+/// Returns the number of versions of the test key on each store.
+fn versions(cluster: &TestCluster) -> [usize; 3] {
     let newest = rutile_proto::key::data_key(&version(u64::MAX));
     [0, 1, 2].map(|i| cluster.store(i).engine.versions_from(&newest).unwrap().len())
 }
 
-async fn modify(cluster: &Cluster, modifies: Vec<Modify>) {
+async fn modify(cluster: &TestCluster, modifies: Vec<Modify>) {
     let (leader, region) = cluster.wait_leader(b"").await;
     let store = &cluster.store(leader).store;
     let peer = region.peers.iter().find(|peer| peer.store_id() == store.store_id()).copied();
@@ -460,8 +460,8 @@ async fn modify(cluster: &Cluster, modifies: Vec<Modify>) {
     store.write(&ctx, WriteData::new(modifies)).await.unwrap();
 }
 
-/// Two versions below the safe point, after which the first store alone compacts.
-async fn write_versions(cluster: &Cluster, timestamps: [u64; 2]) {
+/// Writes two versions below the safe point, then compacts only the first store.
+async fn write_versions(cluster: &TestCluster, timestamps: [u64; 2]) {
     let record = Write::new(WriteType::Put, Timestamp(1), Some("v".into())).to_bytes();
     (0..3).for_each(|i| cluster.store(i).engine.set_garbage_rule(garbage_rule(Timestamp(100))));
     modify(
@@ -476,7 +476,7 @@ async fn write_versions(cluster: &Cluster, timestamps: [u64; 2]) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_removed_version_takes_the_older_ones_of_each_replica_along() {
-    let cluster = Cluster::start(3).await;
+    let cluster = TestCluster::start(3).await;
     cluster.replicate(b"").await;
     write_versions(&cluster, [10, 20]).await;
     modify(&cluster, vec![Modify::DeleteVersions(version(20).into())]).await;
@@ -489,26 +489,26 @@ async fn replicas_that_differ_are_reported() {
     use rutile_kv::config::Span;
     use rutile_kv::metrics::{CONSISTENCY_CHECKS, CONSISTENCY_ERRORS};
     let cluster =
-        Cluster::start_with(3, |config| config.raft.consistency_check_interval = Span::ms(100)).await;
+        TestCluster::start_with(3, |config| config.raft.consistency_check_interval = Span::ms(100)).await;
     cluster.replicate(b"").await;
-    // One of them has dropped an old version that the others still have.
+    // One replica has dropped an old version that the others still have.
     write_versions(&cluster, [10, 20]).await;
     let checked = CONSISTENCY_CHECKS.get();
     wait_until("replicas were compared", || CONSISTENCY_CHECKS.get() > checked + 6).await;
-    assert_eq!(CONSISTENCY_ERRORS.get(), 0, "equal replicas were called different");
+    assert_eq!(CONSISTENCY_ERRORS.get(), 0, "identical replicas were reported as inconsistent");
     let (leader, _) = cluster.wait_leader(b"").await;
     let engine = &cluster.store((leader + 1) % 3).engine;
     let mut batch = engine.batch();
     batch.put(rutile_kv::engine::Cf::Write, b"zflipped", b"bit");
     engine.write(batch).unwrap();
     wait_until("the difference is found", || CONSISTENCY_ERRORS.get() > 0).await;
-    assert_eq!(cluster.get(b"replicated").await.unwrap(), "yes", "a report, not an end");
+    assert_eq!(cluster.get(b"replicated").await.unwrap(), "yes", "an inconsistency does not stop the store");
     cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_peer_that_takes_a_snapshot_in_may_be_asked_to_lead() {
-    let cluster = Cluster::start(3).await;
+    let cluster = TestCluster::start(3).await;
     for i in 0..200 {
         cluster.put(format!("k{i}").as_bytes(), &[b'x'; 2000]).await;
     }
@@ -516,7 +516,7 @@ async fn a_peer_that_takes_a_snapshot_in_may_be_asked_to_lead() {
         for i in 1..3 {
             let peer = cluster.new_peer(i).await;
             cluster.change(b"", &[(ConfChangeType::AddNode, peer)]).await;
-            // At once, whether its snapshot is there or not.
+            // Transfer immediately, whether or not the peer has its snapshot.
             for _ in 0..20 {
                 let (leader, region) = cluster.wait_leader(b"").await;
                 cluster.store(leader).store.transfer_leader(region.id(), peer);

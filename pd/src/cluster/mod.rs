@@ -1,7 +1,8 @@
-//! The cluster map: stores and regions in memory, kept in the replicated store so that a restart answers at once.
+//! Cluster metadata: stores and regions, cached in memory and persisted in the replicated store so that PD
+//! can serve immediately after a restart.
 //!
-//! Stores are written before they are acknowledged. Regions come again with every heartbeat, so they are written lazily:
-//! a task collects what changed for a moment and writes it as one batch.
+//! Store changes are persisted before they are acknowledged. Regions are reported again by every heartbeat,
+//! so a background task persists their changes lazily, in batches.
 
 pub mod region_tree;
 pub mod stores;
@@ -23,21 +24,21 @@ use crate::error::{Error, Result};
 use crate::replicated::Replicated;
 use crate::replicated::command::SystemBatch;
 
-/// Record of the replicated state that holds the cluster's id, big-endian.
+/// Key of the replicated record that holds the big-endian cluster id.
 pub const CLUSTER_ID_KEY: &[u8] = b"cluster/id";
 const BOOTSTRAPPED_KEY: &[u8] = b"cluster/bootstrapped";
 pub(crate) const STORE_PREFIX: &[u8] = b"cluster/store/";
 const REGION_PREFIX: &[u8] = b"cluster/region/";
 
-/// How long changes of regions are collected before they are written.
+/// Time for which region changes are batched before they are persisted.
 const FLUSH_DELAY: Duration = Duration::from_millis(500);
-/// Regions per batch.
+/// Maximum number of regions per flush batch.
 const FLUSH_REGIONS_MAX: usize = 4096;
 
-/// What is known, behind one lock.
+/// The in-memory cluster metadata, guarded by one lock.
 #[derive(Debug, Default)]
 pub struct View {
-    /// Whether the first store and region were accepted.
+    /// Whether the cluster has been bootstrapped with its first store and region.
     pub bootstrapped: bool,
     /// All regions.
     pub regions: RegionTree,
@@ -45,27 +46,27 @@ pub struct View {
     pub stores: Stores,
 }
 
-/// Regions that differ from what is stored.
+/// Ids of regions whose changes have not been persisted.
 #[derive(Debug, Default)]
 struct Dirty {
     changed: BTreeSet<RegionId>,
     removed: BTreeSet<RegionId>,
 }
 
-/// Why a bootstrap or a store is refused.
+/// Reason for rejecting a bootstrap or store registration.
 #[derive(Debug)]
 pub enum Refused {
-    /// Another store was first.
+    /// Another store has already bootstrapped the cluster.
     AlreadyBootstrapped,
-    /// Nobody was first yet.
+    /// The cluster has not been bootstrapped.
     NotBootstrapped,
     /// The store cannot join.
     Store(StoreRefused),
-    /// The request makes no sense.
+    /// The request is malformed.
     Invalid(String),
 }
 
-/// The cluster map.
+/// Owns the store and region metadata, like `RaftCluster` in TiKV's PD.
 pub struct Cluster {
     id: u64,
     store: Arc<Replicated>,
@@ -76,7 +77,11 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Reads the map, and chooses the cluster's id the first time.
+    /// Loads the cluster metadata, generating the cluster id on first start.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the cluster id cannot be persisted or a stored record cannot be decoded.
     pub async fn open(store: Arc<Replicated>, now_ms: u64) -> Result<Arc<Self>> {
         if store.system_get(CLUSTER_ID_KEY).is_none() {
             let id = (rand::random::<u64>() >> 1).max(1);
@@ -96,18 +101,23 @@ impl Cluster {
         }))
     }
 
-    /// The cluster's id: never 0, the same for ever.
+    /// Returns the cluster id, which is nonzero and never changes.
     #[must_use]
     pub fn id(&self) -> u64 {
         self.id
     }
 
-    /// What is known. The guard must not be held across an await.
+    /// Locks the metadata for reading. The guard must not be held across an await.
     pub fn view(&self) -> RwLockReadGuard<'_, View> {
         self.view.read()
     }
 
-    /// Accepts the first store and the first region, which covers everything.
+    /// Bootstraps the cluster with its first store and a region that covers all keys.
+    ///
+    /// # Errors
+    ///
+    /// The outer error is a replication failure. The inner error reports an invalid request or an already
+    /// bootstrapped cluster.
     pub async fn bootstrap(
         &self,
         store: Store,
@@ -142,6 +152,11 @@ impl Cluster {
     }
 
     /// Registers or updates a store.
+    ///
+    /// # Errors
+    ///
+    /// The outer error is a replication failure. The inner error reports a rejected store or a cluster that
+    /// is not bootstrapped.
     pub async fn put_store(&self, store: Store, now_ms: u64) -> Result<std::result::Result<(), Refused>> {
         let _changing = self.changing.lock().await;
         if !self.view().bootstrapped {
@@ -161,7 +176,12 @@ impl Cluster {
         Ok(Ok(()))
     }
 
-    /// Changes whether a store stays, leaves or is gone. `Err`: why not, in words for people.
+    /// Sets a store's state to up, offline or tombstone.
+    ///
+    /// # Errors
+    ///
+    /// The outer error is a replication failure. The inner error is a message for the user if the store is
+    /// unknown or already a tombstone.
     pub async fn set_store_state(
         &self,
         id: StoreId,
@@ -173,7 +193,7 @@ impl Cluster {
             return Ok(Err(format!("invalid store ID {id}, not found")));
         };
         if info.is_tombstone() && state != StoreState::Tombstone {
-            return Ok(Err(format!("store {id} is gone for good and cannot come back")));
+            return Ok(Err(format!("store {id} is a tombstone and cannot come back")));
         }
         let mut meta = info.meta.clone();
         meta.state = state as i32;
@@ -190,12 +210,16 @@ impl Cluster {
         Ok(Ok(()))
     }
 
-    /// Takes a store's heartbeat; false when the store is unknown.
+    /// Records a store heartbeat. Returns `false` if the store is unknown.
     pub fn store_heartbeat(&self, stats: StoreStats, now_ms: u64) -> bool {
         self.view.write().stores.heartbeat(stats, now_ms)
     }
 
-    /// Takes a region's heartbeat.
+    /// Applies a region heartbeat.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the region is missing, lacks an id, epoch or peers, or has an empty range.
     pub fn region_heartbeat(
         &self,
         heartbeat: &RegionHeartbeatRequest,
@@ -240,7 +264,8 @@ impl Cluster {
         Ok(self.update_region(info))
     }
 
-    /// Takes the regions of a finished split; each is led from the store that led their parent until a heartbeat tells.
+    /// Records the regions produced by a split. Until its first heartbeat, each is assumed to have its leader
+    /// on the same store as the parent.
     pub fn report_split(&self, regions: Vec<Region>, now_ms: u64) {
         let leader_store = {
             let view = self.view();
@@ -261,7 +286,7 @@ impl Cluster {
         let mut view = self.view.write();
         let update = view.regions.update(info);
         if let Update::Changed { removed } = &update {
-            // Under the view's lock, so that the dirty set never misses a later change.
+            // Update the dirty set under the metadata lock, so that it never misses a later change.
             let mut dirty = self.dirty.lock();
             dirty.changed.insert(id);
             dirty.removed.remove(&id);
@@ -274,19 +299,23 @@ impl Cluster {
         update
     }
 
-    /// Writes changed regions; runs until dropped. Sleeps while nothing changes.
+    /// Persists changed regions in the background, sleeping while there are none. Runs until dropped.
     pub async fn run_flush(self: Arc<Self>) {
         loop {
             self.dirtied.notified().await;
             tokio::time::sleep(FLUSH_DELAY).await;
             if let Err(error) = self.flush().await {
-                tracing::warn!(%error, "could not write the regions, trying again");
+                tracing::warn!(%error, "failed to persist regions, retrying");
                 self.dirtied.notify_one();
             }
         }
     }
 
-    /// Writes all changed regions now.
+    /// Persists all changed regions immediately.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a batch cannot be replicated; its regions stay dirty.
     pub async fn flush(&self) -> Result<()> {
         loop {
             let mut batch = SystemBatch::default();

@@ -1,6 +1,6 @@
-//! The regions by start key and by id, as heartbeats tell them.
+//! Index of the regions reported by heartbeats, by start key and by id.
 //!
-//! Invariant: regions in the tree never overlap; of two that do, the one with the larger version stays.
+//! Invariant: regions in the tree never overlap. On overlap, the region with the larger epoch version wins.
 
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Bound;
@@ -11,22 +11,22 @@ use rutile_proto::ids::RegionId;
 use rutile_proto::metapb::{Peer, PeerRole, Region, RegionEpoch};
 use rutile_proto::pdpb::PeerStats;
 
-/// What is known of a region.
+/// Metadata and statistics of a region.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct RegionInfo {
-    /// Range, epoch, peers.
+    /// Key range, epoch and peers.
     pub meta: Region,
-    /// The peer that leads, once known.
+    /// The leader peer, if known.
     pub leader: Option<Peer>,
-    /// Raft term of the leader that told us.
+    /// Raft term of the reporting leader.
     pub term: u64,
-    /// Unix milliseconds since when range, epoch and peers are what they are; 0 = no heartbeat told yet.
+    /// Time of the last change to `meta`, in Unix milliseconds, or 0 before the first heartbeat.
     pub since_ms: u64,
-    /// Peers that do not answer the leader.
+    /// Peers that do not respond to the leader.
     pub down_peers: Vec<PeerStats>,
     /// Peers that are catching up.
     pub pending_peers: Vec<Peer>,
-    /// Estimated bytes of data.
+    /// Approximate data size in bytes.
     pub approximate_size_bytes: u64,
     /// Estimated number of keys.
     pub approximate_keys: u64,
@@ -34,29 +34,29 @@ pub struct RegionInfo {
     pub written_bytes: u64,
     /// Bytes read in the last heartbeat interval.
     pub read_bytes: u64,
-    /// Unix milliseconds of the last heartbeat.
+    /// Time of the last heartbeat, in Unix milliseconds.
     pub heard_ms: u64,
-    /// Unix milliseconds when it was split last, or first heard of.
+    /// Time at which the region was last split or first seen, in Unix milliseconds.
     pub split_ms: u64,
-    /// How much is read and written, on average.
+    /// Average read and write rates.
     pub flow: Flow,
 }
 
-/// What a region reads and writes, as an average that follows the last heartbeats.
+/// Moving averages of a region's read and write rates over recent heartbeats.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Flow {
-    /// Bytes per second.
+    /// Write rate in bytes per second.
     pub written_bytes_per_s: u64,
-    /// Bytes per second.
+    /// Read rate in bytes per second.
     pub read_bytes_per_s: u64,
-    /// Heartbeats in a row with more writing than the bound for hot regions.
+    /// Number of consecutive heartbeats with a write rate at or above the hot-region threshold.
     pub hot_write_heartbeats: u32,
-    /// Heartbeats in a row with more reading than the bound for hot regions.
+    /// Number of consecutive heartbeats with a read rate at or above the hot-region threshold.
     pub hot_read_heartbeats: u32,
 }
 
 impl Flow {
-    /// The flow after one more heartbeat.
+    /// Returns the averages updated with one more heartbeat.
     #[must_use]
     pub fn after(self, written_bytes: u64, read_bytes: u64, interval_ms: u64, hot_bytes_per_s: u64) -> Self {
         let interval_ms = interval_ms.max(1);
@@ -77,20 +77,20 @@ impl Flow {
 }
 
 impl RegionInfo {
-    /// Conf version and version.
+    /// Returns the region epoch.
     #[must_use]
     pub fn epoch(&self) -> RegionEpoch {
         self.meta.region_epoch.unwrap_or_default()
     }
 
-    /// Whether it has all keys of the other one.
+    /// Returns whether this region's range contains that of `other`.
     fn covers(&self, other: &RegionInfo) -> bool {
         let (own, other) = (&self.meta, &other.meta);
         own.start_key <= other.start_key
             && (own.end_key.is_empty() || !other.end_key.is_empty() && other.end_key <= own.end_key)
     }
 
-    /// Whether a change of several members was begun and is not finished.
+    /// Returns whether the region is in joint consensus.
     #[must_use]
     pub fn is_in_joint_state(&self) -> bool {
         let joint = |peer: &Peer| matches!(peer.role(), PeerRole::IncomingVoter | PeerRole::DemotingVoter);
@@ -98,21 +98,21 @@ impl RegionInfo {
     }
 }
 
-/// What an update did.
+/// Result of updating the region tree.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Update {
-    /// The news were older than what is known.
+    /// The report is older than the cached region and was ignored.
     Stale,
     /// Only statistics changed.
     Statistics,
-    /// Range, epoch, peers or leader changed; these regions were pushed out.
+    /// The range, epoch, peers or leader changed.
     Changed {
-        /// Ids of the regions that are no longer in the tree.
+        /// Ids of the overlapping regions that were removed from the tree.
         removed: Vec<RegionId>,
     },
 }
 
-/// All regions.
+/// All regions, ordered by start key.
 #[derive(Debug, Default)]
 pub struct RegionTree {
     by_start: BTreeMap<Bytes, Arc<RegionInfo>>,
@@ -120,25 +120,25 @@ pub struct RegionTree {
 }
 
 impl RegionTree {
-    /// How many regions there are.
+    /// Returns the number of regions.
     #[must_use]
     pub fn len(&self) -> usize {
         self.by_start.len()
     }
 
-    /// Whether no region is known.
+    /// Returns whether the tree is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.by_start.is_empty()
     }
 
-    /// By id.
+    /// Returns the region with the given id.
     #[must_use]
     pub fn by_id(&self, id: RegionId) -> Option<&Arc<RegionInfo>> {
         self.by_start.get(self.start_of.get(&id)?)
     }
 
-    /// The region that holds a key (PD form).
+    /// Returns the region that contains `key`, which must be in PD's encoded form.
     #[must_use]
     pub fn by_key(&self, key: &[u8]) -> Option<&Arc<RegionInfo>> {
         let (_, region) =
@@ -146,7 +146,7 @@ impl RegionTree {
         (region.meta.end_key.is_empty() || key < region.meta.end_key.as_ref()).then_some(region)
     }
 
-    /// The region before the one that holds a key.
+    /// Returns the left neighbor of the region that contains `key`.
     #[must_use]
     pub fn before_key(&self, key: &[u8]) -> Option<&Arc<RegionInfo>> {
         let start = &self.by_key(key)?.meta.start_key;
@@ -157,7 +157,7 @@ impl RegionTree {
         (region.meta.end_key == *start).then_some(region)
     }
 
-    /// Regions that touch `[start, end)`, in order; an empty end is unbounded.
+    /// Iterates in key order over the regions that overlap `[start, end)`. An empty `end` is unbounded.
     pub fn scan<'a>(
         &'a self,
         start: &'a [u8],
@@ -170,12 +170,12 @@ impl RegionTree {
             .take_while(move |region| end.is_empty() || region.meta.start_key.as_ref() < end)
     }
 
-    /// All regions in order.
+    /// Iterates over all regions in key order.
     pub fn iter(&self) -> impl Iterator<Item = &Arc<RegionInfo>> {
         self.by_start.values()
     }
 
-    /// Takes what a leader tells.
+    /// Applies a leader's report unless it is stale, and removes overlapping regions.
     pub fn update(&mut self, mut region: RegionInfo) -> Update {
         let epoch = region.epoch();
         let known = self.by_id(region.meta.id()).cloned();

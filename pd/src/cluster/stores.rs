@@ -1,4 +1,4 @@
-//! The stores: what they are (replicated) and how they do (heartbeats, in memory).
+//! Store metadata (replicated) and heartbeat statistics (in memory only).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,21 +7,21 @@ use rutile_proto::ids::StoreId;
 use rutile_proto::metapb::{Store, StoreState};
 use rutile_proto::pdpb::StoreStats;
 
-/// What is known of a store.
+/// Metadata and statistics of a store.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct StoreInfo {
-    /// Address, labels, state.
+    /// Address, labels and state.
     pub meta: Store,
-    /// What it told last.
+    /// Statistics from the last heartbeat.
     pub stats: Option<StoreStats>,
-    /// Unix milliseconds of its last heartbeat; 0 = none since we started.
+    /// Time of the last heartbeat, in Unix milliseconds, or 0 if none has arrived since this leader started.
     pub last_heartbeat_ms: u64,
-    /// Unix milliseconds of its last heartbeat, or when we began to listen.
+    /// Time of the last heartbeat, or of registration or loading if there was none, in Unix milliseconds.
     pub heard_ms: u64,
 }
 
 impl StoreInfo {
-    /// The store as clients see it.
+    /// Returns the store metadata as reported to clients.
     #[must_use]
     pub fn to_meta(&self) -> Store {
         let mut meta = self.meta.clone();
@@ -29,19 +29,19 @@ impl StoreInfo {
         meta
     }
 
-    /// Whether it was removed for good.
+    /// Returns whether the store was permanently removed.
     #[must_use]
     pub fn is_tombstone(&self) -> bool {
         self.meta.state() == StoreState::Tombstone
     }
 }
 
-/// Why a store is refused.
+/// Reason for rejecting a store registration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StoreRefused {
-    /// The id is 0 or the address is empty.
+    /// The id is 0 or the address is not `host:port`.
     Invalid(String),
-    /// The store was removed for good.
+    /// The store was permanently removed.
     Tombstone(StoreId),
     /// Another store has this address.
     DuplicateAddress(String),
@@ -54,18 +54,22 @@ pub struct Stores {
 }
 
 impl Stores {
-    /// By id.
+    /// Returns the store with the given id.
     #[must_use]
     pub fn get(&self, id: StoreId) -> Option<&Arc<StoreInfo>> {
         self.by_id.get(&id)
     }
 
-    /// All, by id.
+    /// Iterates over all stores in id order.
     pub fn iter(&self) -> impl Iterator<Item = &Arc<StoreInfo>> {
         self.by_id.values()
     }
 
-    /// What would be stored for a store that introduces itself.
+    /// Validates a store registration and returns the metadata to persist.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the id or address is invalid, the address is in use, or the store is a tombstone.
     pub fn check(&self, mut store: Store) -> Result<Store, StoreRefused> {
         if store.id() == StoreId::UNSET {
             return Err(StoreRefused::Invalid("invalid put store request: store id is 0".into()));
@@ -73,7 +77,7 @@ impl Stores {
         if store.address.is_empty() || store.address.contains("://") {
             let address = &store.address;
             return Err(StoreRefused::Invalid(format!(
-                "store address must read host:port, not \"{address}\""
+                "store address must be host:port, not \"{address}\""
             )));
         }
         if let Some(other) = self
@@ -91,7 +95,7 @@ impl Stores {
             if known.is_tombstone() {
                 return Err(StoreRefused::Tombstone(store.id()));
             }
-            // Whether a store is on its way out is our decision, not the store's.
+            // PD owns the store's state; ignore what the store reports.
             store.state = known.meta.state;
             store.node_state = known.meta.node_state;
         } else {
@@ -102,7 +106,7 @@ impl Stores {
         Ok(store)
     }
 
-    /// Takes a store's description; one that was not known counts as heard of now.
+    /// Inserts or updates a store. A new store counts as seen at `now_ms`.
     pub fn put(&mut self, meta: Store, now_ms: u64) {
         let mut info = self.by_id.get(&meta.id()).map(|info| info.as_ref().clone()).unwrap_or_default();
         let id = meta.id();
@@ -113,7 +117,7 @@ impl Stores {
         self.by_id.insert(id, Arc::new(info));
     }
 
-    /// Takes a heartbeat; false when the store is unknown.
+    /// Records a heartbeat. Returns `false` if the store is unknown.
     pub fn heartbeat(&mut self, stats: StoreStats, now_ms: u64) -> bool {
         let Some(info) = self.by_id.get_mut(&stats.store_id()) else { return false };
         let info = Arc::make_mut(info);

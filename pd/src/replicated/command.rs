@@ -1,40 +1,40 @@
-//! What the raft log carries.
+//! Commands stored in PD's Raft log, and the snapshot format.
 
 use bytes::Bytes;
 use rutile_proto::etcdserverpb::{TxnRequest, TxnResponse};
 
-/// One log entry: applied as a whole or not at all.
+/// A Raft log entry, applied atomically.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Command {
-    /// What to do.
+    /// The operation to apply.
     #[prost(oneof = "Op", tags = "1, 2, 3, 4, 5")]
     pub op: Option<Op>,
 }
 
-/// The kinds of log entries.
+/// The operation in a log entry.
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub enum Op {
-    /// A change of the placement driver's own records.
+    /// Changes PD's internal records.
     #[prost(message, tag = "1")]
     System(SystemBatch),
     /// A transaction of the etcd service; a single Put or DeleteRange is a transaction of one operation.
     #[prost(message, tag = "2")]
     Etcd(TxnRequest),
-    /// A new lease.
+    /// Grants a lease.
     #[prost(message, tag = "3")]
     LeaseGrant(LeaseGrant),
-    /// The end of a lease and of its keys.
+    /// Revokes a lease and deletes its keys.
     #[prost(message, tag = "4")]
     LeaseRevoke(LeaseRevoke),
-    /// Older versions of the etcd service's keys are forgotten.
+    /// Discards versions of etcd keys below the given revision.
     #[prost(int64, tag = "5")]
     Compact(i64),
 }
 
-/// Changes of the placement driver's own records, under conditions.
+/// A conditional batch of changes to PD's internal records.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct SystemBatch {
-    /// All must hold, or nothing is changed.
+    /// Preconditions. Nothing is changed unless all of them hold.
     #[prost(message, repeated, tag = "1")]
     pub conditions: Vec<Condition>,
     /// Records to write.
@@ -43,7 +43,7 @@ pub struct SystemBatch {
     /// Records to remove.
     #[prost(bytes = "bytes", repeated, tag = "3")]
     pub deletes: Vec<Bytes>,
-    /// Big-endian numbers that only grow: written where they are larger than what is there.
+    /// Monotonic big-endian integers, each written only if it is larger than the stored value.
     #[prost(message, repeated, tag = "4")]
     pub raises: Vec<Pair>,
 }
@@ -56,7 +56,7 @@ impl SystemBatch {
         self
     }
 
-    /// Raises a number to at least `value`.
+    /// Raises an integer record to at least `value`.
     #[must_use]
     pub fn raise(mut self, key: impl Into<Bytes>, value: u64) -> Self {
         self.raises.push(Pair { key: key.into(), value: value.to_be_bytes().to_vec().into() });
@@ -70,7 +70,7 @@ impl SystemBatch {
         self
     }
 
-    /// Requires that a record has this value (`None`: does not exist).
+    /// Requires a record to have the value `expected`, or not to exist if it is `None`.
     #[must_use]
     pub fn when(mut self, key: impl Into<Bytes>, expected: Option<Bytes>) -> Self {
         self.conditions.push(Condition { key: key.into(), expected });
@@ -78,13 +78,13 @@ impl SystemBatch {
     }
 }
 
-/// A record's expected value.
+/// A precondition on the value of a record.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Condition {
-    /// The record.
+    /// Key of the record.
     #[prost(bytes = "bytes", tag = "1")]
     pub key: Bytes,
-    /// Its value; unset = it does not exist.
+    /// The expected value, or `None` if the record must not exist.
     #[prost(bytes = "bytes", optional, tag = "2")]
     pub expected: Option<Bytes>,
 }
@@ -100,49 +100,49 @@ pub struct Pair {
     pub value: Bytes,
 }
 
-/// A new lease.
+/// Command that grants a lease.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct LeaseGrant {
-    /// Its id, chosen by the proposer.
+    /// Lease id, chosen by the proposer.
     #[prost(int64, tag = "1")]
     pub id: i64,
-    /// Seconds it lives without a keep-alive.
+    /// TTL in seconds.
     #[prost(int64, tag = "2")]
     pub ttl_s: i64,
 }
 
-/// The end of a lease.
+/// Command that revokes a lease.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct LeaseRevoke {
-    /// The lease.
+    /// Lease id.
     #[prost(int64, tag = "1")]
     pub id: i64,
 }
 
-/// What applying a command gave.
+/// Result of applying a command.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Outcome {
-    /// Whether the conditions held.
+    /// Result of a system batch.
     System {
-        /// False: nothing was changed.
+        /// Whether the preconditions held and the batch was applied.
         applied: bool,
     },
-    /// The answer of the etcd transaction.
+    /// Response of an etcd transaction.
     Etcd(TxnResponse),
-    /// The lease exists now; false: the id was taken.
+    /// Result of a lease grant: `false` if the id was taken.
     LeaseGranted(bool),
-    /// The lease is gone now; false: there was none.
+    /// Result of a lease revocation: `false` if the lease did not exist.
     LeaseRevoked(bool),
-    /// Older versions are forgotten.
+    /// The history was compacted.
     Compacted,
-    /// The command was refused in the words of the protocol, nothing was changed.
+    /// The command was rejected with this etcd error message; nothing was changed.
     Refused(String),
 }
 
-/// The whole state, as written to a snapshot.
+/// The complete state machine, as stored in a snapshot.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct StateImage {
-    /// The placement driver's own records.
+    /// PD's internal records.
     #[prost(message, repeated, tag = "1")]
     pub system: Vec<Pair>,
     /// The keys of the etcd service.
@@ -157,7 +157,7 @@ pub struct StateImage {
     /// All changes of the etcd service since the compaction, oldest first.
     #[prost(message, repeated, tag = "5")]
     pub events: Vec<rutile_proto::mvccpb::Event>,
-    /// Versions below it are forgotten.
+    /// Versions below this revision have been discarded.
     #[prost(int64, tag = "6")]
     pub compacted_revision: i64,
 }

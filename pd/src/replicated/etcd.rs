@@ -1,6 +1,6 @@
-//! The etcd v3 operations over the state: Range, Put, DeleteRange, Txn.
+//! The etcd v3 KV operations on the state machine: Range, Put, DeleteRange and Txn.
 //!
-//! Older versions can be read down to the compaction.
+//! Historical revisions are readable back to the compacted revision.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -17,10 +17,10 @@ use super::state::State;
 
 type Refusal = String;
 
-/// Operations that one transaction may hold.
+/// Maximum number of operations in a transaction.
 const TXN_OPS_MAX: usize = 4096;
 
-/// Bounds of an etcd range: no end = the one key, a zero byte = to the end of all keys.
+/// Converts an etcd range into bounds. An empty end selects the single key, and a zero byte means unbounded.
 fn bounds<'a>(key: &'a [u8], range_end: &'a [u8]) -> Option<(Bound<&'a [u8]>, Bound<&'a [u8]>)> {
     match range_end {
         [] => Some((Bound::Included(key), Bound::Included(key))),
@@ -34,7 +34,11 @@ fn header(state: &State) -> Option<ResponseHeader> {
     Some(ResponseHeader { revision: state.revision, ..Default::default() })
 }
 
-/// Reads a range. The caller fills cluster, member and term into the header.
+/// Reads a range. The caller sets the cluster id, member id and term in the header.
+///
+/// # Errors
+///
+/// Fails if the requested revision is compacted or in the future.
 pub fn range(state: &State, request: &RangeRequest) -> Result<RangeResponse, Refusal> {
     if request.revision > 0 {
         state.check_revision(request.revision)?;
@@ -91,7 +95,11 @@ fn sort(found: &mut [&KeyValue], request: &RangeRequest) {
     }
 }
 
-/// Applies a transaction: checks everything first, then changes.
+/// Validates and then applies a transaction.
+///
+/// # Errors
+///
+/// Fails if the transaction is malformed or too large, or refers to a missing lease, key or revision.
 pub fn apply_txn(state: &mut State, txn: TxnRequest) -> Result<TxnResponse, Refusal> {
     check(state, &txn, 0)?;
     let before = state.revision;
@@ -105,7 +113,7 @@ pub fn apply_txn(state: &mut State, txn: TxnRequest) -> Result<TxnResponse, Refu
     Ok(response)
 }
 
-/// Whether the request changes nothing whatever the comparisons say, so that it needs no log entry.
+/// Returns whether both branches of a transaction only read, so that it needs no log entry.
 #[must_use]
 pub fn is_read_only(txn: &TxnRequest) -> bool {
     txn.success.iter().chain(&txn.failure).all(|op| match &op.request {
@@ -115,7 +123,11 @@ pub fn is_read_only(txn: &TxnRequest) -> bool {
     })
 }
 
-/// Answers a transaction without changes.
+/// Executes a read-only transaction.
+///
+/// # Errors
+///
+/// Fails if the transaction is invalid or contains a write.
 pub fn read_txn(state: &State, txn: &TxnRequest) -> Result<TxnResponse, Refusal> {
     check(state, txn, 0)?;
     let succeeded = txn.compare.iter().all(|compare| holds(state, compare));
@@ -136,7 +148,7 @@ pub fn read_txn(state: &State, txn: &TxnRequest) -> Result<TxnResponse, Refusal>
     Ok(TxnResponse { header: header(state), succeeded, responses })
 }
 
-/// Refuses what could fail half way: bad ranges, unknown leases, keys put twice.
+/// Rejects anything that could fail partway through: invalid ranges, unknown leases and duplicate puts.
 fn check(state: &State, txn: &TxnRequest, depth: usize) -> Result<(), Refusal> {
     if depth > 8 {
         return Err("etcdserver: transactions nest too deeply".into());
@@ -290,7 +302,7 @@ pub(super) fn delete_key(state: &mut State, key: &Bytes) -> Option<KeyValue> {
     Some(old)
 }
 
-/// Whether a comparison holds; over a range it must hold for every key in it.
+/// Evaluates a comparison. A range comparison must hold for every key in the range.
 fn holds(state: &State, compare: &Compare) -> bool {
     if compare.range_end.is_empty() {
         return holds_for(compare, state.keys.get(&compare.key));

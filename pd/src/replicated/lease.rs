@@ -1,34 +1,35 @@
-//! The leader's lease: until when no other member can lead.
+//! The leader lease: the period during which no other member can become the leader.
 //!
-//! A follower that heard of the leader does not vote for an election timeout. So the answers of a quorum to a heartbeat
-//! promise the lead for a little less than that, counted from when the heartbeat was sent.
+//! A follower does not vote for one election timeout after hearing from the leader. A heartbeat acknowledged
+//! by a quorum therefore guarantees leadership for slightly less than that timeout, measured from when it was
+//! sent.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// For a group of one: nobody can take the lead.
+/// Lease expiry in a single-member group, where leadership cannot change.
 const FOREVER: u64 = u64::MAX;
 
-/// Shared by the raft thread, which renews it, and all who serve.
+/// The leader lease, renewed by the Raft thread and checked by request handlers.
 #[derive(Debug)]
 pub struct LeaderLease {
     alone: bool,
     length: Duration,
     base: Instant,
     term: AtomicU64,
-    /// Microseconds after `base`; 0 = none. Written after `term` and read before it, so that a reader never takes a new
-    /// lease for one of an old term.
+    /// Expiry in microseconds after `base`, or 0 if no lease is held. Written after `term` and read before
+    /// it, so that a reader never attributes a new lease to an old term.
     until_us: AtomicU64,
 }
 
 impl LeaderLease {
-    /// None held yet.
+    /// Creates a lease that is not yet held.
     pub fn new(alone: bool, length: Duration) -> Self {
         let (term, until_us) = (AtomicU64::new(0), AtomicU64::new(0));
         LeaderLease { alone, length, base: Instant::now(), term, until_us }
     }
 
-    /// A quorum confirmed in `term` a heartbeat sent at `sent`.
+    /// Renews the lease after a quorum acknowledged, in `term`, a heartbeat sent at `sent`.
     pub fn renew(&self, term: u64, sent: Instant) {
         if self.term.load(Ordering::Relaxed) != term {
             self.until_us.store(0, Ordering::Release);
@@ -38,12 +39,12 @@ impl LeaderLease {
         self.until_us.store(if self.alone { FOREVER } else { until }, Ordering::Release);
     }
 
-    /// Ends it now.
+    /// Expires the lease immediately.
     pub fn end(&self) {
         self.until_us.store(0, Ordering::Release);
     }
 
-    /// Whether it is held in `term` now.
+    /// Returns whether the lease is currently held in `term`.
     pub fn holds(&self, term: u64) -> bool {
         let until_us = self.until_us.load(Ordering::Acquire);
         if term == 0 || self.term.load(Ordering::Acquire) != term {

@@ -1,9 +1,10 @@
-//! The raft log's file: records that are appended, synced, and read back once at start.
+//! The append-only Raft log file, which is read only at startup.
 //!
-//! File: magic (8 B), then records: marker (4 B) | payload length (4 B, LE) | crc32 of length and payload (4 B, LE) | payload.
+//! Format: magic (8 B), then records of `marker (4 B) | payload length (4 B, LE) | CRC32 of length and
+//! payload (4 B, LE) | payload`.
 //!
-//! Invariant: a record that was synced is read back or the start is refused. A record that was being written when the
-//! process died is a prefix (or zeros) at the very end with no good record after it; it was never acknowledged and is cut off.
+//! Invariant: every synced record is read back, or startup fails. A torn write appears as a record prefix (or
+//! zeros) at the end of the file with no valid record after it. It was never acknowledged and is truncated.
 
 use std::fs::{File, OpenOptions};
 use std::io::{Read, Seek, SeekFrom, Write};
@@ -14,7 +15,7 @@ use crate::error::{Error, Result};
 const MAGIC: &[u8; 8] = b"RTLPDLG1";
 const MARKER: [u8; 4] = [0xA7, 0x52, 0x4C, 0x1E];
 const HEADER_SIZE_BYTES: usize = 12;
-/// Longer records are refused when written, so a longer length when read is damage.
+/// Maximum record size. Larger records are rejected on write, so a larger length on read means corruption.
 pub const RECORD_SIZE_BYTES_MAX: usize = 64 << 20;
 
 /// An open log file.
@@ -27,7 +28,11 @@ pub struct LogFile {
 }
 
 impl LogFile {
-    /// A new file holding `records`, synced. The caller syncs the directory.
+    /// Creates and syncs a file that contains `records`. The caller syncs the directory.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Error::Io` if the file cannot be written.
     pub fn create(path: &Path, records: &[Vec<u8>]) -> Result<Self> {
         let file =
             OpenOptions::new().create(true).write(true).truncate(true).open(path).map_err(Error::io(path))?;
@@ -39,7 +44,11 @@ impl LogFile {
         Ok(log)
     }
 
-    /// Opens an existing file and hands every record to `visit`; cuts off what was never acknowledged.
+    /// Opens an existing file, passes every record to `visit` and truncates a torn tail.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Error::Io` on I/O errors, and `Error::Corrupt` if a record is corrupt or `visit` fails.
     pub fn open(
         path: &Path,
         mut visit: impl FnMut(&[u8]) -> std::result::Result<(), String>,
@@ -53,7 +62,7 @@ impl LogFile {
             reason,
         };
         if !content.starts_with(MAGIC) {
-            return Err(corrupt(0, "not a log of the placement driver".into()));
+            return Err(corrupt(0, "not a PD log file".into()));
         }
         let mut offset = MAGIC.len();
         while offset < content.len() {
@@ -66,7 +75,7 @@ impl LogFile {
                     if !is_torn_tail(&content[offset..]) {
                         return Err(corrupt(offset, reason.into()));
                     }
-                    tracing::warn!(path = %path.display(), offset, "cut off a record that was never acknowledged");
+                    tracing::warn!(path = %path.display(), offset, "truncated a torn, unacknowledged log record");
                     file.set_len(offset as u64).map_err(Error::io(path))?;
                     file.sync_all().map_err(Error::io(path))?;
                     break;
@@ -77,7 +86,11 @@ impl LogFile {
         Ok(LogFile { path: path.into(), file, size_bytes: offset as u64, buffer: Vec::new() })
     }
 
-    /// Appends one record; with `sync` it survives a crash once this returns.
+    /// Appends a record. With `sync`, the record is durable when this returns.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Error::Invalid` if the record is too large, and `Error::Io` if the write fails.
     pub fn append(&mut self, payload: &[u8], sync: bool) -> Result<()> {
         if payload.len() > RECORD_SIZE_BYTES_MAX {
             return Err(Error::Invalid(format!("a log record of {} bytes is too large", payload.len())));
@@ -96,7 +109,7 @@ impl LogFile {
         Ok(())
     }
 
-    /// Bytes written so far.
+    /// Returns the file size in bytes.
     #[must_use]
     pub fn size_bytes(&self) -> u64 {
         self.size_bytes
@@ -119,19 +132,19 @@ fn checksum(length: &[u8], payload: &[u8]) -> u32 {
 }
 
 fn read_record(input: &[u8]) -> std::result::Result<&[u8], &'static str> {
-    let (header, rest) = input.split_at_checked(HEADER_SIZE_BYTES).ok_or("a record's header is cut short")?;
+    let (header, rest) = input.split_at_checked(HEADER_SIZE_BYTES).ok_or("truncated record header")?;
     if header[..4] != MARKER {
-        return Err("no record begins here");
+        return Err("missing record marker");
     }
     let length = u32::from_le_bytes([header[4], header[5], header[6], header[7]]) as usize;
-    let payload = rest.get(..length).ok_or("a record is cut short")?;
+    let payload = rest.get(..length).ok_or("truncated record")?;
     if checksum(&header[4..8], payload).to_le_bytes() != header[8..12] {
-        return Err("a record's checksum does not match");
+        return Err("record checksum mismatch");
     }
     Ok(payload)
 }
 
-/// Whether a bad record can be one that was being written when the process or the machine died.
+/// Returns whether an invalid record can be explained by a torn write during a crash.
 fn is_torn_tail(tail: &[u8]) -> bool {
     let later_record = (1..tail.len().saturating_sub(HEADER_SIZE_BYTES - 1))
         .any(|at| tail[at..].starts_with(&MARKER) && read_record(&tail[at..]).is_ok());
@@ -151,7 +164,8 @@ fn is_torn_tail(tail: &[u8]) -> bool {
     }
     let length = u32::from_le_bytes([tail[4], tail[5], tail[6], tail[7]]) as usize;
     let record_end = HEADER_SIZE_BYTES + length;
-    // Cut short, or its last sectors were never written; a complete record with a wrong checksum is damage.
+    // The record is truncated or its last sectors were never written. A complete record with a bad checksum
+    // is corruption.
     (record_end > tail.len() && length <= RECORD_SIZE_BYTES_MAX) || tail.len() - zeros_from >= 512
 }
 
@@ -202,7 +216,7 @@ mod tests {
             std::fs::write(&path, &bad).unwrap();
             let last_length = content.len() - 40 * 3 - HEADER_SIZE_BYTES + 4;
             if (last_length..last_length + 4).contains(&at) {
-                continue; // a longer last record looks exactly like a torn one
+                continue; // A corrupt length in the last record is indistinguishable from a torn write.
             }
             let error = read(&path).expect_err(&format!("flip at {at}")).to_string();
             assert!(error.contains("raft-1.log"), "{error}");

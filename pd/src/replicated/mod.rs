@@ -1,7 +1,8 @@
-//! A raft group over a small ordered store: propose, read, watch.
+//! A small Raft-replicated ordered store with propose, read and watch operations. It fills the role of the
+//! etcd embedded in TiKV's PD.
 //!
-//! One to five members. The leader alone serves: it begins once it has applied an entry of its own term, and goes on while
-//! it holds the lease, which a quorum renews with every heartbeat.
+//! A group has one to five members. Only the leader serves requests. It starts once it has applied an entry
+//! of its own term, and continues while it holds the leader lease, which a quorum renews on every heartbeat.
 
 pub mod command;
 pub mod etcd;
@@ -30,71 +31,72 @@ use self::raft_log::RaftLog;
 use self::state::State;
 use crate::error::{Error, Result};
 
-/// Requests that may wait for the raft thread.
+/// Capacity of the Raft thread's request queue.
 const QUEUE_MAX: usize = 4096;
-/// Larger commands are refused.
+/// Maximum size of an encoded command.
 pub const COMMAND_SIZE_BYTES_MAX: usize = 16 << 20;
-/// The shortest time without a leader after which a member stands for election, in ticks.
+/// Minimum election timeout, in ticks.
 const ELECTION_TICKS: u64 = 20;
-/// A leader's heartbeats, in ticks.
+/// Leader heartbeat interval, in ticks.
 const HEARTBEAT_TICKS: u64 = 3;
 
-/// Raft ids that are equal modulo this have the same seat: one replaces the other.
+/// Raft ids that are congruent modulo this value share a member slot: the larger id replaces the smaller.
 pub const SEATS: u64 = 8;
 
-/// Carries raft messages to the other members. Messages may be lost, doubled and reordered.
+/// Sends Raft messages to other members. Messages may be lost, duplicated or reordered.
 pub trait Outbox: Send {
-    /// Takes a message for the member `message.to`; never blocks. For a snapshot, the inbox is told later whether it went out.
+    /// Queues a message for the member `message.to` without blocking. The result of sending a snapshot is
+    /// reported later through the [`Inbox`].
     fn send(&mut self, message: Message);
 }
 
-/// How to open a group.
+/// Options for opening a Raft group member.
 pub struct Options {
-    /// This member's id in the group.
+    /// Raft id of this member.
     pub raft_id: u64,
-    /// All members' ids; used when the directory is made.
+    /// Raft ids of all members, used when the data directory is created.
     pub voters: Vec<u64>,
-    /// The log is replaced by a snapshot when it is longer.
+    /// Log size above which the log is compacted into a snapshot.
     pub log_size_bytes_max: u64,
-    /// Without news of a leader for so long to twice as long, a member stands for election.
+    /// Election timeout. The actual timeout is randomized between this value and twice this value.
     pub election_timeout: Duration,
-    /// Towards the other members.
+    /// Transport to the other members.
     pub outbox: Box<dyn Outbox>,
 }
 
-/// Who leads, as this member knows it.
+/// This member's view of the group's leadership.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Role {
-    /// The newest raft term.
+    /// The latest Raft term.
     pub term: u64,
-    /// The leader's raft id; 0 = not known.
+    /// The leader's Raft id, or 0 if unknown.
     pub leader: u64,
-    /// Whether this member leads and has applied everything that was acknowledged before its term.
+    /// Whether this member is the leader and has applied all entries of earlier terms.
     pub leading: bool,
 }
 
-/// Numbers of the group for metrics and status.
+/// Statistics of the Raft group, for metrics and status reports.
 #[derive(Debug, Default)]
 pub struct GroupStats {
     /// Index of the last entry in the log.
     pub last_index: AtomicU64,
-    /// Index up to which entries are applied.
+    /// Index of the last applied entry.
     pub applied_index: AtomicU64,
-    /// Bytes of log and snapshot.
+    /// Size of the log and snapshot in bytes.
     pub size_bytes: AtomicU64,
-    /// Proposals taken.
+    /// Number of proposals accepted.
     pub proposals: AtomicU64,
     /// Messages sent to other members.
     pub messages_sent: AtomicU64,
-    /// Messages of other members taken.
+    /// Messages received from other members.
     pub messages_received: AtomicU64,
     /// Snapshots installed.
     pub snapshots_installed: AtomicU64,
-    /// Times this member became leader.
+    /// Number of times this member became the leader.
     pub elections_won: AtomicU64,
-    /// Writes to the log with a sync.
+    /// Number of synced log writes.
     pub syncs: AtomicU64,
-    /// Microseconds these took together.
+    /// Total duration of the synced log writes, in microseconds.
     pub sync_us: AtomicU64,
 }
 
@@ -106,41 +108,42 @@ struct Shared {
     stats: GroupStats,
 }
 
-/// Towards the raft thread, for those who carry messages.
+/// Handle through which the transport delivers events to the Raft thread.
 #[derive(Clone)]
 pub struct Inbox {
     requests: mpsc::Sender<Request>,
 }
 
 impl Inbox {
-    /// A message of another member; dropped when too many wait.
+    /// Delivers a message from another member. The message is dropped if the queue is full.
     pub fn step(&self, message: Message) {
         drop(self.requests.try_send(Request::Step(Box::new(message))));
     }
 
-    /// A member could not be reached.
+    /// Reports that a member is unreachable.
     pub fn unreachable(&self, raft_id: u64) {
         drop(self.requests.try_send(Request::Unreachable(raft_id)));
     }
 
-    /// Whether a snapshot went out.
+    /// Reports whether a snapshot was sent successfully.
     pub async fn snapshot_sent(&self, raft_id: u64, ok: bool) {
         drop(self.requests.send(Request::SnapshotSent(raft_id, ok)).await);
     }
 
-    /// The same from a thread that must not wait.
+    /// Reports a snapshot result without waiting. The report is dropped if the queue is full.
     pub fn snapshot_sent_now(&self, raft_id: u64, ok: bool) {
         drop(self.requests.try_send(Request::SnapshotSent(raft_id, ok)));
     }
 }
 
-/// A handle to the group; a clone may be bound to a term. The group stops with its last handle.
+/// A handle to the replicated store, optionally bound to a Raft term. The group stops when its last handle is
+/// dropped.
 #[derive(Clone)]
 pub struct Replicated {
     shared: Arc<Shared>,
     requests: mpsc::Sender<Request>,
     thread: Arc<Thread>,
-    /// Proposals are refused in any other term; 0 = in none.
+    /// The only term in which proposals are accepted, or 0 for any term.
     term: u64,
 }
 
@@ -149,17 +152,22 @@ struct Thread {
     requests: mpsc::Sender<Request>,
 }
 
-/// For a group of one: nobody to send to.
+/// Transport of a single-member group, which never sends messages.
 struct Nobody;
 
 impl Outbox for Nobody {
     fn send(&mut self, message: Message) {
-        tracing::error!(to = message.to, "a group of one has a message for another member");
+        tracing::error!(to = message.to, "single-member group tried to send a Raft message");
     }
 }
 
 impl Replicated {
-    /// Opens or creates a group of one in `dir` and leads it: everything acknowledged before is there when this returns.
+    /// Opens or creates a single-member group in `dir` and becomes its leader. All previously acknowledged
+    /// writes are applied before this returns.
+    ///
+    /// # Errors
+    ///
+    /// Fails on I/O errors, or if the log is corrupt or belongs to a group with other members.
     pub fn open(dir: &Path, log_size_bytes_max: u64) -> Result<Self> {
         let options = Options {
             raft_id: 1,
@@ -171,7 +179,8 @@ impl Replicated {
         Self::open_group(dir, mpsc::channel(QUEUE_MAX), options)
     }
 
-    /// The channel to a group that will be opened: what carries messages needs its inbox before.
+    /// Creates the request channel in advance, because the transport needs the inbox before the group is
+    /// opened.
     #[must_use]
     pub fn channel() -> (Inbox, mpsc::Receiver<Request>) {
         let (requests, receiver) = mpsc::channel(QUEUE_MAX);
@@ -179,6 +188,10 @@ impl Replicated {
     }
 
     /// Opens or creates a member of a group in `dir`.
+    ///
+    /// # Errors
+    ///
+    /// Fails on I/O errors, or if the log is corrupt or its voters do not match `options`.
     pub fn open_member(
         dir: &Path,
         (inbox, receiver): (Inbox, mpsc::Receiver<Request>),
@@ -209,7 +222,7 @@ impl Replicated {
         let shared = Arc::new(Shared {
             state: RwLock::new(state),
             role: watch::channel(Role::default()).0,
-            // Two ticks less, for followers count ticks and not time, and a tenth less for clocks that differ.
+            // Subtract two ticks because followers count ticks rather than time, and 10% for clock drift.
             lease: LeaderLease::new(alone, tick * (ELECTION_TICKS as u32 - 2) * 9 / 10),
             revision,
             stats: GroupStats::default(),
@@ -228,19 +241,25 @@ impl Replicated {
         Ok(Replicated { shared, requests, thread: Arc::new(thread), term: 0 })
     }
 
-    /// The same group, for work that belongs to one term: proposals are refused in any other.
+    /// Returns a handle whose proposals are rejected in any term other than `term`.
     #[must_use]
     pub fn in_term(&self, term: u64) -> Arc<Self> {
         Arc::new(Replicated { term, ..self.clone() })
     }
 
-    /// The term this handle is bound to; 0 = none.
+    /// Returns the term that this handle is bound to, or 0 if it is unbound.
     #[must_use]
     pub fn bound_term(&self) -> u64 {
         self.term
     }
 
     /// Replicates a command and applies it. Not cancel-safe: once called, the command may take effect.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Error::NotLeader` if this member is not the leader in the bound term, `Error::Invalid` if the
+    /// command is too large, `Error::Stopping` during shutdown, and `Error::Undetermined` if the outcome is
+    /// unknown.
     pub async fn propose(&self, op: Op) -> Result<Outcome> {
         let data = encode(op)?;
         let (sender, receiver) = oneshot::channel();
@@ -250,7 +269,7 @@ impl Replicated {
         receiver.await.map_err(|_| Error::Undetermined("the raft thread ended".into()))?
     }
 
-    /// The same without waiting: `reply` is called on the raft thread, which it must not block.
+    /// Proposes a command without waiting. `reply` runs on the Raft thread and must not block.
     pub fn propose_with(&self, op: Op, reply: impl FnOnce(Result<Outcome>) + Send + 'static) {
         let data = match encode(op) {
             Ok(data) => data,
@@ -266,7 +285,11 @@ impl Replicated {
         }
     }
 
-    /// Changes the placement driver's own records; false when a condition did not hold.
+    /// Writes a batch of PD's internal records. Returns `false` if a condition did not hold.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the proposal fails; see [`Self::propose`].
     pub async fn write_system(&self, batch: SystemBatch) -> Result<bool> {
         match self.propose(Op::System(batch)).await? {
             Outcome::System { applied } => Ok(applied),
@@ -274,18 +297,18 @@ impl Replicated {
         }
     }
 
-    /// Reads the newest state of this member. The guard must not be held across an await.
+    /// Locks this member's applied state for reading. The guard must not be held across an await.
     pub fn read(&self) -> RwLockReadGuard<'_, State> {
         self.shared.state.read()
     }
 
-    /// One of the placement driver's own records.
+    /// Returns one of PD's internal records.
     #[must_use]
     pub fn system_get(&self, key: &[u8]) -> Option<Bytes> {
         self.read().system_get(key)
     }
 
-    /// A big-endian number among the placement driver's own records; 0 when there is none.
+    /// Returns an internal record as a big-endian integer, or 0 if it does not exist.
     #[must_use]
     pub fn system_get_u64(&self, key: &[u8]) -> u64 {
         self.system_get(key)
@@ -293,38 +316,39 @@ impl Replicated {
             .unwrap_or(0)
     }
 
-    /// Who leads, as this member knows it.
+    /// Returns this member's view of the leadership.
     #[must_use]
     pub fn role(&self) -> Role {
         *self.shared.role.borrow()
     }
 
-    /// Tells every change of the role.
+    /// Subscribes to leadership changes.
     #[must_use]
     pub fn roles(&self) -> watch::Receiver<Role> {
         self.shared.role.subscribe()
     }
 
-    /// Whether nobody else can lead at this moment: this member leads in `term` and a quorum confirmed it lately.
+    /// Returns whether this member holds the leader lease in `term`, so that no other member can be the
+    /// leader.
     #[must_use]
     pub fn holds_lease(&self, term: u64) -> bool {
         self.shared.lease.holds(term)
     }
 
-    /// Numbers for metrics and status.
+    /// Returns the group's statistics.
     #[must_use]
     pub fn stats(&self) -> &GroupStats {
         &self.shared.stats
     }
 
-    /// Tells every new revision of the etcd service.
+    /// Subscribes to the revision of the etcd service.
     #[must_use]
     pub fn revisions(&self) -> watch::Receiver<i64> {
         self.shared.revision.subscribe()
     }
 
-    /// Hands the lead to another member, the one that is most up to date when `to` is 0; returns once this member does
-    /// not lead any more or `timeout` is over.
+    /// Transfers leadership to member `to`, or to the most up-to-date member if `to` is 0. Returns whether
+    /// this member stepped down within `timeout`.
     pub async fn transfer_leader(&self, to: u64, timeout: Duration) -> bool {
         let mut roles = self.roles();
         drop(self.requests.send(Request::TransferLeader(to)).await);
@@ -332,12 +356,18 @@ impl Replicated {
         tokio::time::timeout(timeout, gone).await.is_ok_and(|role| role.is_ok())
     }
 
-    /// While this member leads, it sees to it that these vote, each in place of whoever has its seat.
+    /// Sets the replacement members. While it is the leader, this member makes each of them a voter in place
+    /// of the current holder of its slot.
     pub async fn seat(&self, successors: Vec<u64>) {
         drop(self.requests.send(Request::Seat(successors)).await);
     }
 
-    /// Makes the stopped member in `dir` the only voter. All of its log counts as committed, and then what `change` makes of that.
+    /// Makes the stopped member in `dir` the only voter, for disaster recovery. Its entire log is treated as
+    /// committed, and then the batch returned by `change` is applied.
+    ///
+    /// # Errors
+    ///
+    /// Fails on I/O errors or if the log is corrupt.
     pub fn go_on_alone(dir: &Path, raft_id: u64, change: impl FnOnce(&State) -> SystemBatch) -> Result<()> {
         let (mut log, image) = RaftLog::open(dir, &[raft_id])?;
         let mut state = State::from_image(image);
@@ -356,7 +386,7 @@ impl Replicated {
         log.install(&snapshot, &hard_state, state.image())
     }
 
-    /// Answers what is under way and stops the thread.
+    /// Responds to all pending proposals and stops the Raft thread.
     pub fn shutdown(&self) {
         self.thread.stop();
     }
@@ -365,7 +395,7 @@ impl Replicated {
 impl Thread {
     fn stop(&self) {
         let Some(thread) = self.handle.lock().take() else { return };
-        // A full queue drains; the raft thread never waits for us.
+        // A full queue always drains, because the Raft thread never waits for this thread.
         while let Err(mpsc::error::TrySendError::Full(_)) = self.requests.try_send(Request::Stop) {
             std::thread::yield_now();
         }

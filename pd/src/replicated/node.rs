@@ -1,7 +1,12 @@
-//! The thread that drives the raft group: takes proposals and messages, persists, sends, applies, answers.
+//! The thread that drives PD's Raft group.
 //!
-//! Order in every round: a leader's messages go out, then the log is appended and synced, then the other messages go out,
-//! then committed entries are applied, then callers are answered. All proposals that wait are written with one sync.
+//! Each `Ready` is handled in this order:
+//!
+//! 1. Send the leader's messages.
+//! 2. Append and sync the log; all queued proposals share one sync.
+//! 3. Send the messages that depend on persistence.
+//! 4. Apply the committed entries.
+//! 5. Respond to the proposers.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -19,36 +24,36 @@ use super::state::State;
 use super::{ELECTION_TICKS, HEARTBEAT_TICKS, Options, Outbox, Role, SEATS, Shared};
 use crate::error::{Error, Result};
 
-/// Requests taken before one sync.
+/// Maximum number of requests handled per log sync.
 const BATCH_MAX: usize = 256;
 
-/// Called once on the raft thread when the fate of a proposal is known.
+/// Callback invoked once on the Raft thread with the result of a proposal.
 pub type Reply = Box<dyn FnOnce(Result<Outcome>) + Send>;
 
-/// What the thread is asked.
+/// A request to the Raft thread.
 pub enum Request {
-    /// Replicate a command, then answer.
+    /// Replicates a command and reports the result.
     Propose {
-        /// Only in this term; 0 = in any.
+        /// The required term, or 0 for any term.
         term: u64,
         /// The encoded command.
         data: Vec<u8>,
-        /// Who waits.
+        /// Receives the result.
         reply: Reply,
     },
-    /// Take a message of another member.
+    /// Delivers a message from another member.
     Step(Box<Message>),
-    /// Some time went by.
+    /// Advances the Raft clock.
     Tick,
-    /// A member could not be reached.
+    /// Reports that a member is unreachable.
     Unreachable(u64),
-    /// Whether a snapshot went out to a member.
+    /// Reports whether a snapshot was sent to a member successfully.
     SnapshotSent(u64, bool),
-    /// Hand the lead to a member; 0 = to the most up-to-date one.
+    /// Transfers leadership to a member, or to the most up-to-date member if the id is 0.
     TransferLeader(u64),
-    /// These are to vote.
+    /// Sets the replacement members that should become voters.
     Seat(Vec<u64>),
-    /// Answer what is under way and end.
+    /// Responds to all pending proposals and exits.
     Stop,
 }
 
@@ -56,7 +61,8 @@ pub(super) struct Node {
     raft: RawNode<RaftLog>,
     shared: Arc<Shared>,
     outbox: Box<dyn Outbox>,
-    /// Proposals of this life in this term: `(life, number)` is the entry's context.
+    /// Callbacks of this process's proposals in the current term, by number. An entry's context is
+    /// `(instance_id, number)`.
     pending: HashMap<u64, Reply>,
     next_proposal: u64,
     life: u64,
@@ -66,17 +72,21 @@ pub(super) struct Node {
     log_size_bytes_max: u64,
     alone: bool,
     ticks: u64,
-    /// When each heartbeat was sent whose confirmation renews the lease.
+    /// Send times of the outstanding heartbeats that renew the lease when acknowledged.
     heartbeats: HashMap<u64, Instant>,
     next_heartbeat: u64,
-    /// Until then no vote is given: before its restart this member may have promised a leader not to.
+    /// Vote requests are ignored until this time, because a leader lease may rely on a promise made before
+    /// the restart.
     no_vote_until: Option<Instant>,
-    /// Who are to vote in place of others.
+    /// Replacement members that should become voters.
     successors: Vec<u64>,
     role: Role,
 }
 
 impl Node {
+    /// # Errors
+    ///
+    /// Returns `Error::Raft` if the Raft configuration is invalid.
     pub fn new(options: Options, log: RaftLog, shared: Arc<Shared>, fresh: bool) -> Result<Self> {
         let applied = log.snapshot_index();
         let config = raft::Config {
@@ -112,7 +122,11 @@ impl Node {
         })
     }
 
-    /// Makes the only voter lead at once and applies everything that was committed.
+    /// Makes the only voter the leader immediately and applies all committed entries.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the campaign fails or the log cannot be written or applied.
     pub fn lead(&mut self) -> Result<()> {
         self.raft.campaign()?;
         self.drive()?;
@@ -131,14 +145,14 @@ impl Node {
                 stopping |= self.take(request);
             }
             if let Err(error) = self.drive() {
-                tracing::error!(%error, "the placement driver's log failed; it takes no more writes");
+                tracing::error!(%error, "PD Raft log failed; rejecting all further writes");
                 self.fail_all(requests, &error);
                 return;
             }
         }
         self.step_down_role();
         for (_, reply) in self.pending.drain() {
-            reply(Err(Error::Undetermined("the placement driver stops".into())));
+            reply(Err(Error::Undetermined("the placement driver is stopping".into())));
         }
         requests.close();
         while let Ok(request) = requests.try_recv() {
@@ -148,7 +162,7 @@ impl Node {
         }
     }
 
-    /// True: stop after this round.
+    /// Handles a request. Returns `true` if the thread should stop after this batch.
     fn take(&mut self, request: Request) -> bool {
         match request {
             Request::Propose { term, data, reply } => self.propose(term, data, reply),
@@ -187,7 +201,7 @@ impl Node {
     fn step(&mut self, message: Message) {
         self.shared.stats.messages_received.fetch_add(1, Ordering::Relaxed);
         if message.to != self.raft.raft.id {
-            // For the one whom this member has replaced.
+            // The message is addressed to the member that this one replaced.
             return;
         }
         let asks_for_vote =
@@ -196,7 +210,7 @@ impl Node {
             return;
         }
         if let Err(error) = self.raft.step(message) {
-            tracing::debug!(%error, "a raft message was refused");
+            tracing::debug!(%error, "Raft message rejected");
         }
     }
 
@@ -213,7 +227,7 @@ impl Node {
         }
     }
 
-    /// One step at a time: the lost member goes, then its successor comes.
+    /// Proposes the next step of a member replacement: first remove the lost member, then add its successor.
     fn seat_next(&mut self) {
         let voters = self.raft.store().voters();
         let holder = |id: u64| voters.iter().copied().find(|voter| voter % SEATS == id % SEATS);
@@ -225,7 +239,7 @@ impl Node {
                 .raft
                 .propose_conf_change(Vec::new(), ConfChange { change_type, node_id, ..ConfChange::default() })
         {
-            tracing::debug!(%error, "a change of members is tried again");
+            tracing::debug!(%error, "membership change failed, will retry");
         }
     }
 
@@ -233,7 +247,7 @@ impl Node {
         let change = <ConfChange as protobuf::Message>::parse_from_bytes(entry.get_data())
             .map_err(raft::Error::from)?;
         let members = self.raft.apply_conf_change(&change)?;
-        tracing::info!(voters = ?members.voters, "the members have changed");
+        tracing::info!(voters = ?members.voters, "membership changed");
         let image = self.shared.state.read().image();
         self.raft.mut_store().set_members(members, entry.index, image)
     }
@@ -246,7 +260,7 @@ impl Node {
         let candidates = raft.prs().iter().filter(|(id, p)| **id != raft.id && p.recent_active);
         let best = candidates.max_by_key(|(_, progress)| progress.matched).map(|(id, _)| *id);
         let Some(to) = Some(to).filter(|to| *to != 0).or(best) else { return };
-        // The new leader may come at any moment from now on: its votes ask nobody's lease.
+        // The transferee can win at any moment from now on, because its election ignores the lease.
         self.shared.lease.end();
         self.heartbeats.clear();
         self.raft.transfer_leader(to);
@@ -306,7 +320,7 @@ impl Node {
         }
     }
 
-    /// A quorum answered these heartbeats: the lease is renewed.
+    /// Renews the lease from the newest heartbeat that a quorum has acknowledged.
     fn confirm(&mut self, states: &[ReadState]) {
         let numbers = states.iter().filter_map(|state| state.request_ctx.as_slice().try_into().ok());
         let Some(newest) = numbers.map(u64::from_le_bytes).max() else { return };
@@ -321,10 +335,10 @@ impl Node {
         }
     }
 
-    /// Takes the state that the leader sent because its log does not reach back far enough.
+    /// Installs a snapshot from the leader, sent because the required log entries were compacted.
     fn install(&mut self, snapshot: &Snapshot, ready: &Ready) -> Result<()> {
         let image = StateImage::decode(snapshot.get_data())
-            .map_err(|e| Error::Undetermined(format!("a snapshot of the leader does not decode: {e}")))?;
+            .map_err(|e| Error::Undetermined(format!("failed to decode the leader's snapshot: {e}")))?;
         let hard_state = ready.hs().cloned().unwrap_or_else(|| self.raft.store().hard_state().clone());
         self.raft.mut_store().install(snapshot, &hard_state, image.clone())?;
         let state = State::from_image(image);
@@ -334,7 +348,7 @@ impl Node {
         self.applied_term = snapshot.get_metadata().term;
         self.shared.stats.snapshots_installed.fetch_add(1, Ordering::Relaxed);
         self.shared.revision.send_replace(revision);
-        tracing::info!(index = self.applied, "took a snapshot of the leader");
+        tracing::info!(index = self.applied, "installed a snapshot from the leader");
         Ok(())
     }
 
@@ -372,13 +386,13 @@ impl Node {
         Ok(())
     }
 
-    /// Who waits for an entry; nobody when another life or member proposed it.
+    /// Takes the callback of an entry. Returns `None` if another member or an earlier process proposed it.
     fn waiting_for(&mut self, context: &[u8]) -> Option<Reply> {
         let number = context.strip_prefix(self.life.to_le_bytes().as_slice())?;
         self.pending.remove(&u64::from_le_bytes(number.try_into().ok()?))
     }
 
-    /// Tells who leads. Whatever was proposed in a term that is over may or may not take effect.
+    /// Publishes leadership changes. Proposals still pending from an ended term fail as undetermined.
     fn publish_role(&mut self) {
         let raft = &self.raft.raft;
         let leads = raft.state == StateRole::Leader;

@@ -1,8 +1,10 @@
-//! The raft group's storage: a snapshot file, a log file after it, and the entries in memory.
+//! Storage of PD's Raft group: a snapshot file, the log file that follows it, and an in-memory copy of the
+//! entries.
 //!
-//! Directory: `snapshot-<index>` and `log-<index>`, where index is what the snapshot has applied (16 hex digits).
-//! To compact, first `log-<new>` is written with the entries that remain, then `snapshot-<new>`; both by rename. The newest
-//! snapshot decides which log belongs to it, so a crash between the two steps leaves the old pair in force.
+//! The directory holds `snapshot-<index>` and `log-<index>`, where the index (16 hex digits) is the
+//! snapshot's applied index. Compaction first writes `log-<new>` with the remaining entries and then
+//! `snapshot-<new>`, each by atomic rename. The newest snapshot selects the log, so a crash between the two
+//! steps leaves the old pair in effect.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -19,7 +21,7 @@ use crate::error::{Error, Result};
 
 const SNAPSHOT_MAGIC: &[u8; 8] = b"RTLPDSN1";
 
-/// One write to the log: entries and, when it changed, the hard state.
+/// One log write: entries, and the hard state if it changed.
 #[derive(Clone, PartialEq, prost::Message)]
 struct LogRecord {
     #[prost(bytes = "vec", repeated, tag = "1")]
@@ -28,7 +30,7 @@ struct LogRecord {
     hard_state: Option<Vec<u8>>,
 }
 
-/// What a snapshot file holds.
+/// Contents of a snapshot file.
 #[derive(Clone, PartialEq, prost::Message)]
 struct SnapshotFile {
     #[prost(uint64, tag = "1")]
@@ -41,7 +43,7 @@ struct SnapshotFile {
     state: Option<StateImage>,
 }
 
-/// Storage of the raft group.
+/// The `raft::Storage` implementation of PD's Raft group.
 #[derive(Debug)]
 pub struct RaftLog {
     dir: PathBuf,
@@ -55,7 +57,13 @@ pub struct RaftLog {
 }
 
 impl RaftLog {
-    /// Opens the directory, or makes it with the given voters. Also gives the state at the snapshot.
+    /// Opens the directory, or creates it with the given voters. Also returns the state stored in the
+    /// snapshot.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Error::Io` on I/O errors, and `Error::Corrupt` if a file is corrupt or the snapshot is
+    /// missing.
     pub fn open(dir: &Path, voters: &[u64]) -> Result<(Self, StateImage)> {
         fs::create_dir_all(dir).map_err(Error::io(dir))?;
         let mut newest = None;
@@ -71,7 +79,7 @@ impl RaftLog {
         }
         let Some(index) = newest else {
             if let Some(log) = files.iter().find(|name| is_log(name)) {
-                // A log whose snapshot was never finished is the trace of a first start that was killed.
+                // An initial log without a snapshot is left by a crash during the first start.
                 if files.iter().filter(|name| is_log(name)).count() > 1 || log != &log_name(1) {
                     let (path, reason) =
                         (dir.join(log), "the snapshot that belongs to this log is missing".into());
@@ -146,6 +154,10 @@ impl RaftLog {
     }
 
     /// Appends entries and the hard state in one record.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the record is too large or cannot be written, or if the entries leave a gap.
     pub fn append(&mut self, entries: &[Entry], hard_state: Option<&HardState>, sync: bool) -> Result<()> {
         if entries.is_empty() && hard_state.is_none() {
             return Ok(());
@@ -160,17 +172,21 @@ impl RaftLog {
         Ok(())
     }
 
-    /// Remembers the commit index in memory; it is written with the next record.
+    /// Updates the commit index in memory only.
     pub fn set_commit(&mut self, commit: u64) {
         self.hard_state.set_commit(commit);
     }
 
-    /// Bytes in the log file.
+    /// Returns the size of the log file in bytes.
     pub fn log_size_bytes(&self) -> u64 {
         self.log.size_bytes()
     }
 
-    /// Replaces everything up to `applied` by a snapshot of the state there.
+    /// Replaces the entries up to `applied` with a snapshot of the state at that index.
+    ///
+    /// # Errors
+    ///
+    /// Fails on I/O errors or if `applied` is not in the log.
     pub fn compact(&mut self, applied: u64, image: StateImage) -> Result<()> {
         if applied <= self.snapshot_index {
             return Ok(());
@@ -192,7 +208,11 @@ impl RaftLog {
         Ok(())
     }
 
-    /// Replaces everything by a snapshot that another member sent; survives a crash once this returns.
+    /// Replaces the entire log with a snapshot from another member. The change is durable when this returns.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Error::Io` if the files cannot be replaced.
     pub fn install(&mut self, snapshot: &Snapshot, hard_state: &HardState, image: StateImage) -> Result<()> {
         let (index, term) = (snapshot.get_metadata().index, snapshot.get_metadata().term);
         assert!(index > self.snapshot_index, "snapshot {index} is not newer than {}", self.snapshot_index);
@@ -214,34 +234,39 @@ impl RaftLog {
         Ok(())
     }
 
-    /// Other members vote from `applied` on. That is kept in a snapshot, which new ones need anyway.
+    /// Records a membership change applied at index `applied`. It is persisted by taking a snapshot, which
+    /// new members need anyway.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the snapshot cannot be written.
     pub fn set_members(&mut self, members: ConfState, applied: u64, image: StateImage) -> Result<()> {
         self.conf_state = members;
         self.compact(applied, image)
     }
 
-    /// The commands behind the snapshot, committed or not.
+    /// Iterates over the commands after the snapshot, including uncommitted ones.
     pub fn commands(&self) -> impl Iterator<Item = &[u8]> {
         let normal = self.entries.iter().filter(|entry| entry.get_entry_type() == EntryType::EntryNormal);
         normal.map(Entry::get_data).filter(|data| !data.is_empty())
     }
 
-    /// Who votes, as the directory knows it.
+    /// Returns the persisted voter ids.
     pub fn voters(&self) -> &[u64] {
         self.conf_state.get_voters()
     }
 
-    /// The hard state as it was written last.
+    /// Returns the latest hard state.
     pub fn hard_state(&self) -> &HardState {
         &self.hard_state
     }
 
-    /// Index of the last entry.
+    /// Returns the index of the last entry.
     pub fn last_entry(&self) -> u64 {
         self.last()
     }
 
-    /// Up to where the snapshot file reaches.
+    /// Returns the last index covered by the snapshot.
     pub fn snapshot_index(&self) -> u64 {
         self.snapshot_index
     }
@@ -330,7 +355,7 @@ fn encode_record(entries: &[Entry], hard_state: Option<&HardState>) -> Vec<u8> {
     .encode_to_vec()
 }
 
-/// Adds an entry; one that was there under the same index is replaced together with all that followed it.
+/// Appends an entry, first truncating any entries at or after its index.
 fn push_entry(
     entries: &mut Vec<Entry>,
     snapshot_index: u64,
@@ -384,7 +409,7 @@ fn read_snapshot(path: &Path) -> Result<SnapshotFile> {
     let payload = content
         .strip_prefix(&SNAPSHOT_MAGIC[..])
         .and_then(|rest| rest.split_at_checked(4))
-        .ok_or_else(|| corrupt("not a snapshot of the placement driver"))?;
+        .ok_or_else(|| corrupt("not a PD snapshot file"))?;
     if crc32fast::hash(payload.1).to_le_bytes() != payload.0 {
         return Err(corrupt("the checksum does not match"));
     }

@@ -1,7 +1,7 @@
-//! The state machine: the placement driver's own records and an etcd-like ordered store.
+//! PD's replicated state machine: internal records and an etcd-compatible MVCC store.
 //!
-//! Invariant: `apply` depends on the command and the state alone, so that all members agree.
-//! Every effective etcd command raises `revision` by one; all its changes carry that revision.
+//! Invariant: `apply` is deterministic, so all members reach the same state. Every etcd command that changes
+//! something increments `revision` by one, and all its changes carry that revision.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
@@ -12,33 +12,35 @@ use rutile_proto::mvccpb::{Event, KeyValue};
 use super::command::{Command, LeaseGrant, Op, Outcome, Pair, StateImage, SystemBatch};
 use super::etcd;
 
-/// Changes kept when nobody compacts; older ones are forgotten by themselves.
+/// Maximum number of retained events; beyond it, the history is compacted automatically.
 const EVENTS_MAX: usize = 64 << 10;
-/// Bytes of keys and values in these changes.
+/// Maximum total size of the keys and values in retained events.
 const EVENTS_SIZE_BYTES_MAX: usize = 64 << 20;
 
 /// A lease and the keys bound to it.
 #[derive(Debug, Default)]
 pub struct Lease {
-    /// Seconds it lives without a keep-alive.
+    /// TTL in seconds.
     pub ttl_s: i64,
-    /// Keys that go with it.
+    /// Keys that are deleted when the lease ends.
     pub keys: BTreeSet<Bytes>,
 }
 
-/// The replicated state.
+/// The replicated state machine.
 #[derive(Debug)]
 pub struct State {
     pub(super) system: BTreeMap<Bytes, Bytes>,
     pub(super) keys: BTreeMap<Bytes, KeyValue>,
     pub(super) leases: BTreeMap<i64, Lease>,
     pub(super) revision: i64,
-    /// All changes since the compaction, newest last; `(revision, event)`. Every event holds the version before it.
+    /// All changes since the last compaction as `(revision, event)`, oldest first. Each event includes the
+    /// previous version.
     pub(super) events: VecDeque<(i64, Event)>,
     events_size_bytes: usize,
-    /// Versions before the newest, oldest first, of keys changed since the compaction. Version 0 = the key was deleted then.
+    /// Superseded versions, oldest first, of the keys changed since the last compaction. Version 0 marks a
+    /// deletion.
     history: BTreeMap<Bytes, Vec<KeyValue>>,
-    /// Versions that were replaced below this revision are forgotten.
+    /// Versions superseded below this revision have been discarded.
     pub(super) compacted_revision: i64,
 }
 
@@ -125,7 +127,8 @@ impl State {
         self.events.push_back((event.kv.as_ref().map_or(self.revision, |kv| kv.mod_revision), event));
     }
 
-    /// Forgets the oldest half of the changes when there are too many. After a whole command: a revision stays together.
+    /// Compacts the older half of the history if it exceeds the limits. Called between commands, so that a
+    /// revision is never split.
     pub(super) fn limit_history(&mut self) {
         if self.events.len() > EVENTS_MAX || self.events_size_bytes > EVENTS_SIZE_BYTES_MAX {
             let revision = self.events[self.events.len() / 2].0;
@@ -133,7 +136,7 @@ impl State {
         }
     }
 
-    /// Forgets what is needed only by reads below `revision`.
+    /// Discards the history needed only by reads below `revision`.
     pub(super) fn compact(&mut self, revision: i64) -> Result<(), String> {
         self.check_revision(revision)?;
         if revision == self.compacted_revision {
@@ -150,7 +153,7 @@ impl State {
             self.events_size_bytes -= event_size_bytes(&event);
             let Some(kv) = event.kv else { continue };
             let Some(versions) = self.history.get_mut(&kv.key) else { continue };
-            // The newest version at or below the revision can still be read there.
+            // Keep the newest version at or below `revision`, because reads at `revision` need it.
             let readable = versions.partition_point(|version| version.mod_revision <= revision);
             let current = self.keys.get(&kv.key).is_some_and(|current| current.mod_revision <= revision);
             let drop_to = if current { versions.len() } else { readable.saturating_sub(1) };
@@ -164,7 +167,7 @@ impl State {
         }
     }
 
-    /// Refuses revisions that are forgotten or not there yet, in the words of etcd.
+    /// Rejects compacted and future revisions with etcd's error messages.
     pub(super) fn check_revision(&self, revision: i64) -> Result<(), String> {
         if revision > self.revision {
             return Err("etcdserver: mvcc: required revision is a future revision".into());
@@ -175,7 +178,7 @@ impl State {
         Ok(())
     }
 
-    /// The keys of a range as they were at a revision, in order.
+    /// Returns the keys in a range as of `revision`, in order.
     pub(super) fn keys_at(&self, bounds: (Bound<&[u8]>, Bound<&[u8]>), revision: i64) -> Vec<&KeyValue> {
         let current = self.keys.range::<[u8], _>(bounds);
         if revision >= self.revision {
@@ -195,13 +198,13 @@ impl State {
         found.into_values().collect()
     }
 
-    /// One of the placement driver's own records.
+    /// Returns one of PD's internal records.
     #[must_use]
     pub fn system_get(&self, key: &[u8]) -> Option<Bytes> {
         self.system.get(key).cloned()
     }
 
-    /// The placement driver's own records whose key begins with `prefix`, in order.
+    /// Returns the internal records whose key starts with `prefix`, in order.
     #[must_use]
     pub fn system_scan(&self, prefix: &[u8]) -> Vec<(Bytes, Bytes)> {
         self.system
@@ -211,19 +214,19 @@ impl State {
             .collect()
     }
 
-    /// Revision of the etcd service.
+    /// Returns the current revision of the etcd service.
     #[must_use]
     pub fn revision(&self) -> i64 {
         self.revision
     }
 
-    /// Versions that were replaced below this revision are forgotten.
+    /// Returns the revision below which superseded versions have been discarded.
     #[must_use]
     pub fn compacted_revision(&self) -> i64 {
         self.compacted_revision
     }
 
-    /// A checksum over all keys and their newest versions, the same on all members.
+    /// Returns a checksum of the latest version of all keys. It is identical on all members.
     #[must_use]
     pub fn hash(&self) -> u32 {
         let mut hasher = crc32fast::Hasher::new();
@@ -235,19 +238,19 @@ impl State {
         hasher.finalize()
     }
 
-    /// A lease: its time to live and its keys.
+    /// Returns the lease with the given id.
     #[must_use]
     pub fn lease(&self, id: i64) -> Option<&Lease> {
         self.leases.get(&id)
     }
 
-    /// Every lease with its time to live in seconds.
+    /// Returns the id and TTL in seconds of every lease.
     #[must_use]
     pub fn leases(&self) -> Vec<(i64, i64)> {
         self.leases.iter().map(|(id, lease)| (*id, lease.ttl_s)).collect()
     }
 
-    /// Events from `start_revision` on; `None` when some of them are forgotten.
+    /// Returns the events at or after `start_revision`, or `None` if some of them were compacted.
     #[must_use]
     pub fn events_since(&self, start_revision: i64) -> Option<Vec<(i64, Event)>> {
         if start_revision < self.compacted_revision && start_revision <= self.revision {
@@ -257,7 +260,7 @@ impl State {
         Some(self.events.range(from..).cloned().collect())
     }
 
-    /// Everything, for a snapshot.
+    /// Copies the complete state for a snapshot.
     #[must_use]
     pub fn image(&self) -> StateImage {
         StateImage {
@@ -274,12 +277,12 @@ impl State {
         }
     }
 
-    /// The state that a snapshot holds.
+    /// Restores the state from a snapshot.
     #[must_use]
     pub fn from_image(image: StateImage) -> Self {
         let mut state = State {
             revision: image.revision.max(1),
-            // Images of old did not hold changes.
+            // Snapshots written by older releases contain no events.
             compacted_revision: if image.events.is_empty() && image.revision > 1 {
                 image.revision
             } else {
@@ -298,7 +301,7 @@ impl State {
             state.keys.insert(kv.key.clone(), kv);
         }
         for event in image.events {
-            // The first event of a key brings the version before it; later ones bring what is there already.
+            // Replaying the events rebuilds the history, because each carries the key's previous version.
             state.record_event(event);
         }
         state

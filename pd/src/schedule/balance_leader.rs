@@ -1,4 +1,5 @@
-//! Evens out the number of regions that stores lead, by handing single regions over. No data moves.
+//! The balance-leader scheduler: evens out leader counts across stores with leader transfers. No data is
+//! moved.
 
 use rutile_proto::ids::PeerId;
 use rutile_proto::metapb::PeerRole;
@@ -6,7 +7,7 @@ use rutile_proto::metapb::PeerRole;
 use super::proposal::{Goal, Kind, Proposal};
 use super::view::{ClusterView, Health, StoreView};
 
-/// The next hand-overs, at most `count`. `seed` chooses where to look first.
+/// Proposes at most `count` leader transfers. `seed` selects the region at which the scan starts.
 #[must_use]
 pub fn schedule(view: &ClusterView<'_>, seed: u64, count: usize) -> Vec<Proposal> {
     let mut stores: Vec<StoreView> =

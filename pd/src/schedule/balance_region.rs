@@ -1,4 +1,4 @@
-//! Evens out the number of peers on the stores, never at the price of location.
+//! The balance-region scheduler: evens out peer counts across stores without reducing label isolation.
 
 use std::collections::BTreeSet;
 
@@ -9,20 +9,20 @@ use super::proposal::{Goal, Kind, Proposal};
 use super::view::{ClusterView, Health, StoreView};
 use crate::cluster::region_tree::RegionInfo;
 
-/// The next moves, at most `count`. `seed` chooses where to look first.
+/// Proposes at most `count` peer moves. `seed` selects the region at which the scan starts.
 #[must_use]
 pub fn schedule(view: &ClusterView<'_>, seed: u64, count: usize) -> Vec<Proposal> {
     let mut stores: Vec<StoreView> =
         view.stores.values().filter(|store| store.health == Health::Up).cloned().collect();
     let total: i64 = stores.iter().map(|store| store.peers).sum();
     let mut proposals: Vec<Proposal> = Vec::new();
-    // Without a target at all, do not look at every region.
+    // Skip the region scan if the stores are already balanced.
     let limits = (stores.iter().map(|s| s.peers).max(), stores.iter().map(|s| s.peers).min());
     let (Some(largest), Some(smallest)) = limits else { return proposals };
     if !view.is_uneven(largest, smallest, total) {
         return proposals;
     }
-    // First regions whose peer there does not lead: moving a leader costs a hand-over.
+    // Prefer moving followers, because moving a leader also requires a leader transfer.
     for leaders_too in [false, true] {
         for region in view.regions_from(seed) {
             if proposals.len() >= count {
@@ -54,7 +54,7 @@ pub fn schedule(view: &ClusterView<'_>, seed: u64, count: usize) -> Vec<Proposal
     proposals
 }
 
-/// From which of its stores to which other one a region's peer should move.
+/// Returns the source and target indexes in `stores` of the best peer move for a region.
 fn best_move(
     view: &ClusterView<'_>,
     stores: &[StoreView],

@@ -1,5 +1,7 @@
-//! From a goal to steps. At every moment a majority of the voters that a region had can go on: new voters have caught up
-//! before they vote, and several votes change at once, in the joint state.
+//! Operator builder: converts a placement goal into steps.
+//!
+//! The region keeps a working quorum throughout: new peers catch up as learners before they vote, and changes
+//! to several voters use joint consensus.
 
 use std::collections::BTreeSet;
 
@@ -11,14 +13,18 @@ use super::proposal::Goal;
 use super::view::{ClusterView, Health};
 use crate::cluster::region_tree::RegionInfo;
 
-/// How many new peers a goal needs.
+/// Returns the number of new peers that a goal requires.
 #[must_use]
 pub fn new_peers(region: &RegionInfo, goal: &Goal) -> u64 {
     let Goal::Place { voters, .. } = goal else { return 0 };
     voters.iter().filter(|id| region.meta.peers.iter().all(|peer| peer.store_id() != **id)).count() as u64
 }
 
-/// Steps to a goal within one region.
+/// Builds the steps that reach a single-region goal.
+///
+/// # Errors
+///
+/// Fails if the goal is a merge or cannot be reached.
 pub fn build(
     cluster: &ClusterView<'_>,
     region: &RegionInfo,
@@ -31,12 +37,18 @@ pub fn build(
             let can_lead = |id| cluster.stores.get(&id).is_some_and(|store| store.health == Health::Up);
             place(region, voters, *leader, can_lead, new_ids)
         }
-        Goal::MergeInto { .. } => Err("a merge takes two regions".into()),
+        Goal::MergeInto { .. } => Err("a merge requires two regions".into()),
     }
 }
 
-/// Steps to have voters on these stores; empty when nothing is to be done. `new_ids` gives ids for new peers; `can_lead` says
-/// which stores may get the lead.
+/// Builds the steps that place the region's voters on the stores in `voters`; the result is empty if they are
+/// already there. `new_ids` supplies ids for new peers, and `can_lead` tells whether a store may receive the
+/// leader.
+///
+/// # Errors
+///
+/// Fails if `voters` is empty or excludes `leader`, `new_ids` runs out, or no store can replace a leader that
+/// is removed.
 pub fn place(
     region: &RegionInfo,
     voters: &BTreeSet<StoreId>,
@@ -45,7 +57,7 @@ pub fn place(
     mut new_ids: impl Iterator<Item = PeerId>,
 ) -> Result<Vec<Step>, String> {
     if voters.is_empty() || leader.is_some_and(|leader| !voters.contains(&leader)) {
-        return Err("the goal has no voter, or none where it wants the leader".into());
+        return Err("the goal has no voters, or none on the requested leader store".into());
     }
     let peer_on = |store: StoreId| region.meta.peers.iter().find(|peer| peer.store_id() == store).copied();
     let (mut steps, mut promote) = (Vec::new(), Vec::new());
@@ -71,7 +83,8 @@ pub fn place(
     let demote: Vec<Peer> = leaving.iter().filter(|peer| peer.role() == PeerRole::Voter).copied().collect();
     let leads = region.leader.map_or(StoreId::UNSET, |leader| leader.store_id());
     let goes = |store: StoreId| demote.iter().any(|peer| peer.store_id() == store);
-    // An old voter that stays can take the lead before anything changes; a new one only in or after the joint state.
+    // A remaining voter can become the leader before any membership change; a new voter only in or after the
+    // joint state.
     let stays =
         |store: &StoreId| peer_on(*store).is_some_and(|p| p.role() == PeerRole::Voter) && !goes(*store);
     let heir = leader.or_else(|| {
@@ -80,7 +93,7 @@ pub fn place(
     });
     let heir = if goes(leads) || leader.is_some() { heir.filter(|heir| *heir != leads) } else { None };
     if goes(leads) && heir.is_none() {
-        return Err("no store can take the lead from the one that goes".into());
+        return Err("no store can take over from the leader being removed".into());
     }
     let early = heir.filter(|heir| stays(heir));
     steps.extend(early.map(Step::TransferLeader));
@@ -88,7 +101,7 @@ pub fn place(
     match (promote.len(), demote.len()) {
         (0, 0) => {}
         (1, 0) => steps.push(Step::Promote(promote[0])),
-        // The leader is no longer among those that go, so voters are removed one by one.
+        // The leader has already moved away, so voters can be removed one at a time.
         (0, _) => {}
         _ => {
             steps.push(Step::EnterJoint { promote, demote: demote.clone() });
@@ -105,7 +118,12 @@ pub fn place(
     Ok(steps)
 }
 
-/// Steps out of a joint state that nobody looks after; a leader that loses its vote hands over first.
+/// Builds the steps that leave an abandoned joint state. A leader that is being demoted transfers leadership
+/// first.
+///
+/// # Errors
+///
+/// Fails if the region has no leader or no store can take over from a demoted leader.
 pub fn leave_joint(view: &ClusterView<'_>, region: &RegionInfo) -> Result<Vec<Step>, String> {
     let leader = region.leader.ok_or("the region has no leader")?;
     let role = region.meta.peers.iter().find(|peer| peer.id() == leader.id()).map(Peer::role);
@@ -115,7 +133,7 @@ pub fn leave_joint(view: &ClusterView<'_>, region: &RegionInfo) -> Result<Vec<St
         let can_lead =
             |peer: &&Peer| view.stores.get(&peer.store_id()).is_some_and(|store| store.health == Health::Up);
         let heir = region.meta.peers.iter().filter(votes).find(can_lead);
-        steps.push(Step::TransferLeader(heir.ok_or("no store can take the lead")?.store_id()));
+        steps.push(Step::TransferLeader(heir.ok_or("no store can become the leader")?.store_id()));
     }
     steps.push(Step::LeaveJoint);
     Ok(steps)
@@ -126,7 +144,8 @@ mod tests {
     use super::*;
     use crate::cluster::region_tree::RegionInfo;
 
-    /// `1L 2 3` = voters on 1, 2 and 3, led from 1; `4l` = a learner on 4.
+    /// Parses a region: `1L 2 3` has voters on stores 1, 2 and 3 with the leader on 1; `4l` is a learner on
+    /// store 4.
     fn region(text: &str) -> RegionInfo {
         let mut region = RegionInfo::default();
         for word in text.split(' ') {

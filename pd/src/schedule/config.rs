@@ -1,63 +1,64 @@
-//! What schedulers may do; kept in the replicated state, changed while the cluster runs.
+//! Scheduling configuration. It is stored in the replicated state and can be changed at runtime.
 
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-/// The schedulers that can be switched off, by name.
+/// Names of the schedulers that can be paused.
 pub const SCHEDULERS: [&str; 5] = [BALANCE_LEADER, BALANCE_REGION, HOT_REGION, MERGE, REPLICA];
-/// Evens out leaders.
+/// Balances leader counts.
 pub const BALANCE_LEADER: &str = "balance-leader";
-/// Evens out peers.
+/// Balances peer counts.
 pub const BALANCE_REGION: &str = "balance-region";
-/// Spreads regions that are read or written much.
+/// Spreads hot regions.
 pub const HOT_REGION: &str = "balance-hot-region";
-/// Joins small neighbours.
+/// Merges small adjacent regions.
 pub const MERGE: &str = "merge-checker";
-/// Keeps the number and the places of replicas.
+/// Maintains the number and placement of replicas.
 pub const REPLICA: &str = "replica-checker";
 
-/// Everything that can be set.
+/// Scheduling limits and thresholds.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub struct ScheduleConfig {
-    /// Replicas per region; never more than there are stores to hold them.
+    /// Number of replicas per region, capped by the number of stores.
     pub max_replicas: u32,
-    /// Store labels that tell places apart, from the widest (zone) to the narrowest (host).
+    /// Store labels that describe the topology, from the widest (zone) to the narrowest (host).
     pub location_labels: Vec<String>,
-    /// Operators under way that only move leaders.
+    /// Maximum number of concurrent leader-balancing operators.
     pub leader_schedule_limit: usize,
-    /// Operators under way that move peers to even them out.
+    /// Maximum number of concurrent region-balancing operators.
     pub region_schedule_limit: usize,
-    /// Operators under way that repair replicas.
+    /// Maximum number of concurrent replica-repair operators.
     pub replica_schedule_limit: usize,
-    /// Operators under way for hot regions.
+    /// Maximum number of concurrent hot-region operators.
     pub hot_region_schedule_limit: usize,
-    /// Merges under way.
+    /// Maximum number of concurrent merge operators.
     pub merge_schedule_limit: usize,
-    /// Peers being added to one store, or removed from it.
+    /// Maximum number of peers concurrently added to, or removed from, one store.
     pub store_limit: usize,
-    /// Snapshots that a store may be sending or receiving when it gets another peer.
+    /// A store that is sending, receiving or applying this many snapshots gets no new peers.
     pub max_snapshot_count: u32,
     /// Larger regions are not merged.
     pub max_merge_region_size_bytes: u64,
     /// Regions with more keys are not merged.
     pub max_merge_region_keys: u64,
-    /// A region is not merged for so long after it was split.
+    /// Minimum time between a region's split and its merge.
     pub split_merge_interval_s: u64,
-    /// A store that was silent for so long is not given anything.
+    /// Time without a heartbeat after which a store gets no new peers or leaders.
     pub store_disconnected_s: u64,
-    /// The replicas of a store that was silent for so long are replaced.
+    /// Time without a heartbeat after which a store's replicas are replaced.
     pub max_store_down_time_s: u64,
-    /// A store with less free space is not given peers, in per cent; 8 GiB free are always enough.
+    /// Percentage of free space below which a store gets no new peers. 8 GiB of free space is always
+    /// sufficient.
     pub low_space_percent: u32,
-    /// Stores count as even when they differ by less, in per cent of the average.
+    /// Stores are considered balanced if they differ by less than this percentage of the average.
     pub tolerance_percent: u32,
-    /// A region is hot from this flow on, in bytes per second.
+    /// Read or write rate, in bytes per second, at which a region is considered hot.
     pub hot_region_bytes_per_s: u64,
-    /// And when it stayed so over this number of heartbeats.
+    /// Number of consecutive heartbeats for which a region must stay at that rate to be considered hot.
     pub hot_region_heartbeats: u32,
-    /// Schedulers that are switched off.
+    /// Names of the paused schedulers.
     pub paused_schedulers: BTreeSet<String>,
 }
 
@@ -88,7 +89,11 @@ impl Default for ScheduleConfig {
 }
 
 impl ScheduleConfig {
-    /// Refuses what cannot work.
+    /// Validates the configuration.
+    ///
+    /// # Errors
+    ///
+    /// Returns a message for the user if a value is out of range or a label or scheduler name is invalid.
     pub fn validate(&self) -> Result<(), String> {
         if self.max_replicas == 0 || self.max_replicas > 15 {
             return Err("max-replicas must be between 1 and 15".into());
@@ -110,13 +115,17 @@ impl ScheduleConfig {
         }
     }
 
-    /// Whether a scheduler may work.
+    /// Returns whether a scheduler is enabled.
     #[must_use]
     pub fn is_on(&self, scheduler: &str) -> bool {
         !self.paused_schedulers.contains(scheduler)
     }
 
-    /// Changes one setting, given as text; lists are separated by commas.
+    /// Returns a copy with one setting parsed from `text`. Lists are comma-separated.
+    ///
+    /// # Errors
+    ///
+    /// Returns a message for the user if the setting is unknown or the value is invalid.
     pub fn set(&self, name: &str, text: &str) -> Result<Self, String> {
         let mut fields = serde_json::to_value(self).map_err(|e| e.to_string())?;
         let field = fields.get_mut(name).ok_or_else(|| format!("there is no setting \"{name}\""))?;

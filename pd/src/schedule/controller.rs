@@ -1,4 +1,5 @@
-//! The operators under way: at most one per region, limited by kind and by store, followed by heartbeats and by time.
+//! Operator controller: tracks the running operators (at most one per region), enforces per-kind limits, and
+//! advances operators on heartbeats and ticks.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -11,14 +12,14 @@ use super::proposal::Kind;
 use super::view::Influence;
 use crate::cluster::region_tree::{RegionInfo, RegionTree};
 
-/// A step is sent again when no heartbeat came for so long.
+/// Interval after which a step is resent if no heartbeat has arrived.
 const RESEND_MS: u64 = 5_000;
-/// A region whose new peer catches up is asked so often how it is.
+/// Interval for requesting a heartbeat while a new peer catches up.
 const ASK_MS: u64 = 1_000;
-/// Ended operators that are remembered.
+/// Maximum number of finished operators retained.
 const HISTORY_MAX: usize = 1024;
 
-/// All operators.
+/// The running and recently finished operators.
 #[derive(Debug, Default)]
 pub struct Controller {
     running: BTreeMap<RegionId, Running>,
@@ -33,7 +34,7 @@ struct Running {
 }
 
 impl Controller {
-    /// Whether the limits leave room for one more of a kind.
+    /// Returns whether another operator of this kind is within the schedule limit.
     #[must_use]
     pub fn has_room(&self, kind: Kind, config: &ScheduleConfig) -> bool {
         let limit = match kind {
@@ -47,16 +48,20 @@ impl Controller {
         self.count(kind) < limit
     }
 
-    /// How many of a kind are under way.
+    /// Returns the number of running operators of a kind.
     #[must_use]
     pub fn count(&self, kind: Kind) -> usize {
         self.running.values().filter(|running| running.operator.kind == kind).count()
     }
 
-    /// Takes an operator; it takes the place of one of lower priority.
+    /// Adds an operator, replacing a lower-priority one on the same region.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the operator has no steps, or the region has an operator of equal or higher priority.
     pub fn add(&mut self, operator: Operator) -> Result<(), String> {
         if operator.steps.is_empty() {
-            return Err(format!("region {} is as it shall be", operator.region_id));
+            return Err(format!("region {} is already in the requested state", operator.region_id));
         }
         if let Some(known) = self.running.get(&operator.region_id) {
             if known.operator.kind.priority() >= operator.kind.priority() {
@@ -69,7 +74,7 @@ impl Controller {
         Ok(())
     }
 
-    /// Takes what a region's leader tells; the answer is what it shall do now.
+    /// Advances the region's operator on a heartbeat and returns the next command for its leader, if any.
     pub fn on_heartbeat(&mut self, region: &RegionInfo, now_ms: u64) -> Option<RegionHeartbeatResponse> {
         let running = self.running.get_mut(&region.meta.id())?;
         running.operator.advance(region, now_ms);
@@ -82,8 +87,8 @@ impl Controller {
         running.operator.current()?.instruct(region).filter(has_action)
     }
 
-    /// What must be sent without waiting for heartbeats: steps of new operators, and such as were not answered for long. Ends
-    /// operators that take too long or whose region is gone.
+    /// Returns the commands to send without waiting for a heartbeat: first steps of new operators and overdue
+    /// resends. Also finishes operators that have timed out or whose region no longer exists.
     pub fn tick(&mut self, regions: &RegionTree, now_ms: u64) -> Vec<RegionHeartbeatResponse> {
         let mut over = Vec::new();
         let mut answers = Vec::new();
@@ -112,7 +117,8 @@ impl Controller {
         answers
     }
 
-    /// Ends the operators that need a store of these: it was lost or is leaving. What is left half done is seen to anew.
+    /// Cancels the operators that depend on one of `stores`, which are down or being removed. The checkers
+    /// clean up any partial changes.
     pub fn give_up_on(&mut self, stores: &[StoreId]) {
         let stranded = |running: &Running| stores.iter().any(|store| running.operator.needs(*store));
         let ids: Vec<RegionId> =
@@ -122,7 +128,7 @@ impl Controller {
         }
     }
 
-    /// Ends an operator by hand; false when there is none. Both halves of a merge end.
+    /// Cancels a region's operator, including the other half of a merge. Returns `false` if there is none.
     pub fn cancel(&mut self, region_id: RegionId) -> bool {
         let Some(running) = self.running.get(&region_id) else { return false };
         let partner = running.operator.steps.iter().find_map(|step| match step {
@@ -142,7 +148,7 @@ impl Controller {
         running.operator.status = status;
         *self.counts.entry((running.operator.reason.clone(), status.name())).or_default() += 1;
         if status != Status::Success {
-            tracing::info!(operator = %running.operator, status = status.name(), "an operator ended");
+            tracing::info!(operator = %running.operator, status = status.name(), "operator finished");
         }
         self.ended.push_back(running.operator);
         if self.ended.len() > HISTORY_MAX {
@@ -150,35 +156,35 @@ impl Controller {
         }
     }
 
-    /// Whether a region has one under way.
+    /// Returns whether a region has a running operator.
     #[must_use]
     pub fn is_running(&self, region_id: RegionId) -> bool {
         self.running.contains_key(&region_id)
     }
 
-    /// Under way, by region.
+    /// Iterates over the running operators in region id order.
     pub fn running(&self) -> impl Iterator<Item = &Operator> {
         self.running.values().map(|running| &running.operator)
     }
 
-    /// Of a region: under way, or the last one that ended.
+    /// Returns a region's running operator, or else its most recently finished one.
     #[must_use]
     pub fn of_region(&self, region_id: RegionId) -> Option<&Operator> {
         let running = self.running.get(&region_id).map(|running| &running.operator);
         running.or_else(|| self.ended.iter().rev().find(|operator| operator.region_id == region_id))
     }
 
-    /// Ended ones, oldest first.
+    /// Iterates over the finished operators, oldest first.
     pub fn ended(&self) -> impl Iterator<Item = &Operator> {
         self.ended.iter()
     }
 
-    /// How many began and ended, by reason and by how.
+    /// Iterates over `(reason, event, count)` for operator creations and outcomes.
     pub fn counts(&self) -> impl Iterator<Item = (&str, &'static str, u64)> {
         self.counts.iter().map(|((reason, status), count)| (reason.as_str(), *status, *count))
     }
 
-    /// What the operators under way will change.
+    /// Returns the pending effect of the running operators on each store.
     #[must_use]
     pub fn influence(&self, regions: &RegionTree) -> Influence {
         let mut influence = Influence::default();
@@ -207,7 +213,7 @@ impl Controller {
     }
 }
 
-/// Whether an answer asks for more than another heartbeat.
+/// Returns whether a response carries a command, rather than only requesting a heartbeat.
 fn has_action(answer: &RegionHeartbeatResponse) -> bool {
     answer.change_peer.is_some()
         || answer.change_peer_v2.is_some()
@@ -259,7 +265,7 @@ mod tests {
         assert_eq!(answer.change_peer.unwrap().change_type, 2);
         let mut added = region(2, &[(1, Voter), (2, Voter), (3, Voter), (4, Learner)], 1);
         added.pending_peers = vec![added.meta.peers[3]];
-        assert_eq!(controller.on_heartbeat(&added, 20), None, "it catches up");
+        assert_eq!(controller.on_heartbeat(&added, 20), None, "the learner is still catching up");
         added.pending_peers.clear();
         let joint = controller.on_heartbeat(&added, 30).unwrap().change_peer_v2.unwrap();
         assert_eq!(joint.changes.iter().map(|c| c.change_type).collect::<Vec<_>>(), [0, 2]);
@@ -300,7 +306,7 @@ mod tests {
         controller.give_up_on(&[StoreId(3)]);
         assert!(controller.is_running(RegionId(1)));
         controller.give_up_on(&[StoreId(2)]);
-        assert!(!controller.is_running(RegionId(1)), "the store that shall lead is lost");
+        assert!(!controller.is_running(RegionId(1)), "the target store of the transfer is down");
         controller.add(transfer()).unwrap();
         assert!(controller.cancel(RegionId(1)) && !controller.cancel(RegionId(1)));
     }

@@ -1,5 +1,5 @@
-//! Spreads regions that are written or read much: where the flow is largest, one of them gets another leader, or a peer
-//! elsewhere if no hand-over helps.
+//! The hot-region scheduler: moves the leader of a hot region off the most loaded store, or moves a peer if
+//! no leader transfer helps.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,12 +11,12 @@ use super::proposal::{Goal, Kind, Proposal};
 use super::view::ClusterView;
 use crate::cluster::region_tree::RegionInfo;
 
-/// Which flow is looked at.
+/// The kind of load to balance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Flow {
-    /// Bytes read; leaders serve them.
+    /// Bytes read, which are served by leaders.
     Read,
-    /// Bytes written; leaders bear most of the work.
+    /// Bytes written, for which leaders do most of the work.
     Write,
 }
 
@@ -36,7 +36,7 @@ impl Flow {
     }
 }
 
-/// The hot regions of a flow, the hottest first.
+/// Returns the regions that are hot for this kind of load, hottest first.
 #[must_use]
 pub fn hot_regions<'a>(view: &ClusterView<'a>, flow: Flow) -> Vec<&'a Arc<RegionInfo>> {
     let mut hot: Vec<&Arc<RegionInfo>> = view
@@ -48,7 +48,7 @@ pub fn hot_regions<'a>(view: &ClusterView<'a>, flow: Flow) -> Vec<&'a Arc<Region
     hot
 }
 
-/// The next move, if one makes the largest load of a store smaller.
+/// Proposes one move that reduces the maximum store load, if there is one.
 #[must_use]
 pub fn schedule(view: &ClusterView<'_>, flow: Flow) -> Option<Proposal> {
     let hot = hot_regions(view, flow);
@@ -65,7 +65,7 @@ pub fn schedule(view: &ClusterView<'_>, flow: Flow) -> Option<Proposal> {
         .iter()
         .filter(|region| region.leader.is_some_and(|leader| leader.store_id() == source))
         .filter(|region| view.is_healthy(region));
-    // A move helps when the target stays below what the source is rid of; a tenth of difference is not worth it.
+    // A move helps only if the target's new load is more than 10% below the source's current load.
     let helps = |region: &RegionInfo, target: StoreId| {
         let after = load.get(&target).copied().unwrap_or(u64::MAX).saturating_add(flow.of(region));
         after < heaviest && (heaviest - after) * 10 > heaviest

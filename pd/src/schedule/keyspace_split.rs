@@ -1,13 +1,13 @@
-//! Gives every keyspace regions of its own.
+//! Splits regions at keyspace boundaries.
 //!
-//! Why: clients walk region after region until one ends behind their range, so no user range may lie in the last region,
-//! and no bound that a transactional client sees may lie inside a keyspace's prefix.
+//! Clients iterate over regions until one ends past their range. Therefore no user range may be in the last
+//! region, and no region boundary visible to a transactional client may fall inside a keyspace prefix.
 
 use bytes::Bytes;
 use rutile_proto::key::keyspace_bounds;
 use rutile_proto::metapb::Region;
 
-/// Keys (PD form) at which a region must be split so that the keyspaces have regions of their own; in order.
+/// Returns the sorted keyspace boundaries inside a region, in PD's encoded form.
 #[must_use]
 pub fn split_keys(region: &Region, keyspace_ids: &[u32]) -> Vec<Bytes> {
     let inside =

@@ -1,4 +1,5 @@
-//! Joins a small region with a small neighbour. First its replicas go where the neighbour's are, then it becomes part of it.
+//! The merge checker: merges a small region into a small neighbor, after moving its replicas to the
+//! neighbor's stores.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +10,7 @@ use super::proposal::{Goal, Kind, Proposal};
 use super::view::ClusterView;
 use crate::cluster::region_tree::RegionInfo;
 
-/// What brings a region closer to being merged.
+/// Proposes the next step toward merging a region, if it is eligible.
 #[must_use]
 pub fn check(view: &ClusterView<'_>, region: &RegionInfo, keyspace_ids: &[u32]) -> Option<Proposal> {
     if !is_small(view, region) {
@@ -31,7 +32,7 @@ pub fn check(view: &ClusterView<'_>, region: &RegionInfo, keyspace_ids: &[u32]) 
     };
     let fits = region.approximate_size_bytes + target.approximate_size_bytes
         <= view.config.max_merge_region_size_bytes * 2;
-    // Of two neighbours that could merge into each other, the one with the larger id goes.
+    // Of two neighbors that could merge into each other, the one with the larger id is the source.
     let goes = region.meta.id() > target.meta.id();
     if !fits || !goes {
         return None;

@@ -1,7 +1,8 @@
-//! Decisions about regions and stores: pure functions from what is known to what shall be, and the operators that lead there.
+//! Region scheduling: pure functions that compute a target placement from the cluster state, and the
+//! operators that reach it.
 //!
-//! A scheduler looks at a [`view::ClusterView`] and makes [`proposal::Proposal`]s; [`builder`] turns a goal into steps; the
-//! [`controller::Controller`] follows the operators by the regions' heartbeats.
+//! A scheduler reads a `ClusterView` and returns `Proposal`s. The `builder` module turns a goal into operator
+//! steps, and the `OperatorController` advances the operators on region heartbeats.
 
 pub mod balance_leader;
 pub mod balance_region;

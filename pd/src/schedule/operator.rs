@@ -1,6 +1,7 @@
-//! Operators: the way from what a region is to what it shall be, in steps that its leader carries out one by one.
+//! Operators: sequences of steps that a region's leader executes one at a time.
 //!
-//! A step is done when a heartbeat shows it; whoever carried it out. A step is sent again until then.
+//! A step is complete once a heartbeat shows its effect, regardless of what caused it. Until then it is
+//! resent.
 
 use std::fmt;
 
@@ -11,13 +12,14 @@ use rutile_proto::pdpb::{self, RegionHeartbeatResponse};
 use super::proposal::Kind;
 use crate::cluster::region_tree::RegionInfo;
 
-/// How long a step may take that moves no data.
+/// Timeout of a step that moves no data.
 const STEP_MS: u64 = 60_000;
-/// How long a hand-over may take: it waits for a peer that may be gone, and meanwhile nothing else happens to the region.
+/// Timeout of a leader transfer. It is short because the target may be down and the operator blocks other
+/// scheduling of the region.
 const TRANSFER_MS: u64 = 10_000;
-/// How long a new peer may take to catch up, beside what its size needs.
+/// Base timeout for a new peer to catch up, before adding the time for its size.
 const ADD_MS: u64 = 600_000;
-/// Bytes per millisecond that a snapshot goes at least.
+/// Assumed minimum snapshot transfer rate, in bytes per millisecond.
 const ADD_BYTES_PER_MS: u64 = 2048;
 
 /// `eraftpb.ConfChangeType`.
@@ -25,33 +27,33 @@ const ADD_NODE: i32 = 0;
 const REMOVE_NODE: i32 = 1;
 const ADD_LEARNER: i32 = 2;
 
-/// One thing that a region's leader does.
+/// One action executed by a region's leader.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Step {
-    /// A new peer catches up without a vote.
+    /// Adds a learner and waits for it to catch up.
     AddLearner(Peer),
-    /// A peer that caught up gets its vote.
+    /// Promotes a learner to a voter.
     Promote(Peer),
-    /// Several peers get and lose their votes at once: the region enters the joint state.
+    /// Enters joint consensus, promoting and demoting several peers at once.
     EnterJoint {
         /// Learners that become voters.
         promote: Vec<Peer>,
         /// Voters that become learners.
         demote: Vec<Peer>,
     },
-    /// The joint state ends.
+    /// Leaves joint consensus.
     LeaveJoint,
-    /// A peer goes.
+    /// Removes a peer.
     Remove(Peer),
-    /// A voter on this store takes the lead.
+    /// Transfers leadership to the voter on the given store.
     TransferLeader(StoreId),
-    /// Cut at these keys (PD form), or in the middle when there are none.
+    /// Splits at the given encoded keys, or in the middle if there are none.
     Split(Vec<bytes::Bytes>),
-    /// Become part of this neighbour.
+    /// Merges this region into the given neighbor.
     Merge(Region),
-    /// A neighbour becomes part of this region; nothing else may happen meanwhile.
+    /// Waits for a neighbor to merge into this region, blocking other operators meanwhile.
     AwaitMerge {
-        /// The neighbour.
+        /// Id of the source region.
         source: RegionId,
     },
 }
@@ -76,7 +78,8 @@ impl fmt::Display for Step {
 }
 
 impl Step {
-    /// Whether a region shows that it is done; `version` is the region's when the operator began.
+    /// Returns whether `region` shows this step as complete. `version` is the region's epoch version when the
+    /// operator was created.
     #[must_use]
     pub fn is_done(&self, region: &RegionInfo, version: u64) -> bool {
         let role = |peer: &Peer| region.meta.peers.iter().find(|p| p.id() == peer.id()).map(Peer::role);
@@ -94,15 +97,15 @@ impl Step {
             Step::Remove(peer) => role(peer).is_none(),
             Step::TransferLeader(store) => region.leader.is_some_and(|leader| leader.store_id() == *store),
             Step::Split(_) => region.epoch().version > version,
-            Step::Merge(_) => false, // the region is gone then
+            Step::Merge(_) => false, // A merged region no longer exists, so no heartbeat shows this.
             Step::AwaitMerge { .. } => region.epoch().version > version,
         }
     }
 
-    /// How many changes of members it makes at most.
+    /// Returns the maximum amount by which this step increases `conf_ver`.
     fn conf_changes(&self) -> u64 {
         match self {
-            // A region that is about to be merged raises both its versions.
+            // Preparing a merge increments both `version` and `conf_ver`.
             Step::AddLearner(_) | Step::Promote(_) | Step::Remove(_) | Step::Merge(_) => 1,
             Step::EnterJoint { promote, demote } => (promote.len() + demote.len()) as u64,
             Step::LeaveJoint => 16,
@@ -119,8 +122,8 @@ impl Step {
         }
     }
 
-    /// What a region's leader is told; without any action in it, the leader shall tell at once how the region is. The caller
-    /// adds the header.
+    /// Builds the command for the region's leader. A response without an action requests an immediate
+    /// heartbeat. The caller sets the header.
     #[must_use]
     pub fn instruct(&self, region: &RegionInfo) -> Option<RegionHeartbeatResponse> {
         let mut answer = RegionHeartbeatResponse {
@@ -134,7 +137,7 @@ impl Step {
             pdpb::ChangePeer { peer: Some(Peer { role: role as i32, ..*peer }), change_type }
         };
         match self {
-            // It is there and catches up: nothing to do but to tell how far it is.
+            // The learner exists and is catching up, so only request a heartbeat.
             Step::AddLearner(peer) if region.meta.peers.iter().any(|p| p.id() == peer.id()) => {}
             Step::AddLearner(peer) => answer.change_peer = Some(change(peer, ADD_LEARNER)),
             Step::Promote(peer) => answer.change_peer = Some(change(peer, ADD_NODE)),
@@ -166,23 +169,23 @@ impl Step {
     }
 }
 
-/// How an operator ended, or that it goes on.
+/// Status of an operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Status {
-    /// Not over.
+    /// The operator is in progress.
     Running,
     /// All steps are done.
     Success,
-    /// A step took too long.
+    /// A step timed out.
     Timeout,
-    /// A person or the region's change ended it.
+    /// The operator was cancelled by a user or by a change to the region.
     Cancelled,
-    /// One of higher priority took its place.
+    /// The operator was replaced by one of higher priority.
     Replaced,
 }
 
 impl Status {
-    /// As people and metrics read it.
+    /// Returns the name used in API responses and metrics.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -195,33 +198,33 @@ impl Status {
     }
 }
 
-/// Steps for one region.
+/// A sequence of steps that changes one region.
 #[derive(Clone, Debug)]
 pub struct Operator {
-    /// The region.
+    /// Id of the region.
     pub region_id: RegionId,
-    /// Why.
+    /// Reason for the operator, used as a metric label.
     pub reason: String,
-    /// What it counts as.
+    /// Kind of operator, which determines its priority and schedule limit.
     pub kind: Kind,
-    /// The region's epoch when it began.
+    /// The region's epoch when the operator was created.
     pub epoch: RegionEpoch,
-    /// What is to be done.
+    /// The steps, in execution order.
     pub steps: Vec<Step>,
-    /// How many of them are done.
+    /// Number of completed steps.
     pub done: usize,
-    /// Unix milliseconds of its begin.
+    /// Creation time, in Unix milliseconds.
     pub created_ms: u64,
-    /// Unix milliseconds of the current step's begin.
+    /// Start time of the current step, in Unix milliseconds.
     pub step_ms: u64,
-    /// Size of the region, for time limits.
+    /// Size of the region, used to compute step timeouts.
     pub region_size_bytes: u64,
-    /// How it stands.
+    /// Current status.
     pub status: Status,
 }
 
 impl Operator {
-    /// Steps for a region as it is now.
+    /// Creates an operator for the region at its current epoch.
     #[must_use]
     pub fn new(
         region: &RegionInfo,
@@ -244,13 +247,14 @@ impl Operator {
         }
     }
 
-    /// The step that is under way.
+    /// Returns the step in progress.
     #[must_use]
     pub fn current(&self) -> Option<&Step> {
         self.steps.get(self.done)
     }
 
-    /// Takes what a heartbeat shows; the operator may be over afterwards.
+    /// Advances past the steps that a heartbeat shows as complete. Marks the operator as successful after the
+    /// last step, or as cancelled if the epoch changed unexpectedly.
     pub fn advance(&mut self, region: &RegionInfo, now_ms: u64) {
         while self.current().is_some_and(|step| step.is_done(region, self.epoch.version)) {
             self.done += 1;
@@ -269,7 +273,7 @@ impl Operator {
         }
     }
 
-    /// Ends it when its step takes too long.
+    /// Marks the operator as timed out if the current step is overdue.
     pub fn check_time(&mut self, now_ms: u64) {
         if let Some(step) = self.current()
             && now_ms.saturating_sub(self.step_ms) > step.time_limit_ms(self.region_size_bytes)
@@ -278,7 +282,7 @@ impl Operator {
         }
     }
 
-    /// Peers that it still adds.
+    /// Iterates over the stores to which the remaining steps add a peer.
     pub fn adds(&self) -> impl Iterator<Item = StoreId> + '_ {
         self.steps[self.done.min(self.steps.len())..].iter().filter_map(|step| match step {
             Step::AddLearner(peer) => Some(peer.store_id()),
@@ -286,7 +290,7 @@ impl Operator {
         })
     }
 
-    /// Peers that it still removes.
+    /// Iterates over the stores from which the remaining steps remove a peer.
     pub fn removes(&self) -> impl Iterator<Item = StoreId> + '_ {
         self.steps[self.done.min(self.steps.len())..].iter().filter_map(|step| match step {
             Step::Remove(peer) => Some(peer.store_id()),
@@ -294,13 +298,13 @@ impl Operator {
         })
     }
 
-    /// Whether something that it still needs is on this store.
+    /// Returns whether the remaining steps add a peer to `store` or move the leader there.
     #[must_use]
     pub fn needs(&self, store: StoreId) -> bool {
         self.leader_goes_to() == Some(store) || self.adds().any(|added| added == store)
     }
 
-    /// Where it still moves the leader.
+    /// Returns the store to which the remaining steps move the leader.
     #[must_use]
     pub fn leader_goes_to(&self) -> Option<StoreId> {
         let rest = &self.steps[self.done.min(self.steps.len())..];

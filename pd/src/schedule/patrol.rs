@@ -1,4 +1,4 @@
-//! One look at the cluster by all checkers and schedulers.
+//! One scheduling round: runs all checkers and schedulers over the cluster.
 
 use std::collections::BTreeSet;
 
@@ -9,12 +9,13 @@ use super::proposal::{Kind, Proposal};
 use super::view::ClusterView;
 use super::{balance_leader, balance_region, merge_checker, replica_checker};
 
-/// Regions that the checkers look at in one go.
+/// Maximum number of regions that the checkers examine per round.
 pub const REGIONS_MAX: usize = 4096;
-/// Proposals of one balance scheduler in one go.
+/// Maximum number of balance-region proposals per round.
 const BALANCE_MAX: usize = 32;
 
-/// What all of them propose, at most one for a region. `seed` chooses where they look first.
+/// Collects the proposals of all checkers and schedulers, at most one per region. `seed` selects the region
+/// at which the scans start.
 #[must_use]
 pub fn propose(
     cluster: &mut ClusterView<'_>,

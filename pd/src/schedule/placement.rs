@@ -1,5 +1,5 @@
-//! Which store a replica should be on: as far from the other replicas as the location labels allow, then where there is
-//! the least.
+//! Replica placement: prefers the store most isolated from the other replicas by location labels, then the
+//! one with the fewest peers.
 
 use std::collections::BTreeMap;
 
@@ -8,14 +8,15 @@ use rutile_proto::ids::StoreId;
 use super::view::{ClusterView, StoreView};
 use crate::cluster::region_tree::RegionInfo;
 
-/// How far apart two stores are: the widest label that differs counts most. Missing labels are all the same place.
+/// Returns the topological distance between two stores, determined by the widest label that differs. Missing
+/// labels compare equal.
 #[must_use]
 pub fn distance(labels: &[String], a: &BTreeMap<String, String>, b: &BTreeMap<String, String>) -> u64 {
     let differs = labels.iter().position(|label| a.get(label) != b.get(label));
     differs.map_or(0, |at| 100u64.pow((labels.len() - at - 1).min(9) as u32))
 }
 
-/// How far a store is from the other stores of a region.
+/// Returns the isolation score of a store: the sum of its distances to the other stores.
 #[must_use]
 pub fn isolation<'a>(
     labels: &[String],
@@ -28,8 +29,9 @@ pub fn isolation<'a>(
         .sum()
 }
 
-/// The best store for one more replica beside those on `staying`: no peer of the region is there, it may take one, it is
-/// the farthest from the others, and has the fewest peers. Second value: how far it is.
+/// Returns the best store for a new replica next to those on `staying`, and its isolation score. Among the
+/// eligible stores without a peer of the region, it is the most isolated one, with ties broken by the fewest
+/// peers.
 #[must_use]
 pub fn best_store<'a>(
     view: &'a ClusterView<'_>,

@@ -1,31 +1,31 @@
-//! What a scheduler proposes: where a region's replicas and its leader shall be.
+//! Scheduler output: the desired placement of a region's replicas and leader.
 
 use rutile_proto::ids::{RegionId, StoreId};
 
 use std::collections::BTreeSet;
 use std::fmt;
 
-/// Why a region is changed; also what counts towards which limit.
+/// Kind of operator, which determines its priority and the schedule limit it counts against.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Kind {
-    /// Replicas are missing, superfluous, dead or at the wrong place.
+    /// Repairs missing, extra, dead or misplaced replicas.
     Replica,
-    /// Peers are evened out.
+    /// Balances peers.
     Region,
-    /// Leaders are evened out.
+    /// Balances leaders.
     Leader,
-    /// A hot region is moved.
+    /// Moves a hot region.
     Hot,
-    /// Two neighbours become one.
+    /// Merges two adjacent regions.
     Merge,
-    /// Split.
+    /// Splits a region.
     Split,
-    /// A person asked for it.
+    /// Requested by an administrator.
     Admin,
 }
 
 impl Kind {
-    /// Of several operators for one region the one of the highest priority stays.
+    /// Returns the priority. An operator replaces one of lower priority on the same region.
     #[must_use]
     pub fn priority(self) -> u8 {
         match self {
@@ -36,7 +36,7 @@ impl Kind {
         }
     }
 
-    /// As people and metrics read it.
+    /// Returns the name used in API responses and metrics.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -51,35 +51,35 @@ impl Kind {
     }
 }
 
-/// What shall become of a region.
+/// The desired state of a region.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Goal {
-    /// Voters on these stores, led from one of them when it matters which.
+    /// Place the voters, and optionally the leader, on specific stores.
     Place {
-        /// The stores.
+        /// Stores that should hold a voter.
         voters: BTreeSet<StoreId>,
-        /// Where the leader shall be.
+        /// Store that should hold the leader, if it matters.
         leader: Option<StoreId>,
     },
-    /// Leave a change of members that was begun and not finished.
+    /// Leave an unfinished joint consensus state.
     LeaveJoint,
-    /// Become part of a neighbour that has its peers on the same stores.
+    /// Merge into a neighbor whose peers are on the same stores.
     MergeInto {
-        /// The neighbour.
+        /// Id of the target region.
         target: RegionId,
     },
 }
 
-/// A goal for a region, and why.
+/// A proposed goal for a region.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Proposal {
-    /// The region.
+    /// Id of the region.
     pub region_id: RegionId,
-    /// Why, in words that do not change: they label metrics.
+    /// Reason for the proposal. It is a metric label and must remain stable.
     pub reason: &'static str,
-    /// What it counts as.
+    /// Kind of the resulting operator.
     pub kind: Kind,
-    /// What shall become of it.
+    /// The desired state.
     pub goal: Goal,
 }
 

@@ -1,7 +1,8 @@
-//! Keeps the replicas of a region: enough of them, none too many, none on stores that are dead or leave, and as far apart as
-//! the location labels allow.
+//! The replica checker: keeps each region at the configured replica count, off dead or offline stores, and as
+//! isolated as the location labels allow.
 //!
-//! A replica is never given up before its successor has caught up, and never when there is no successor.
+//! A needed replica is removed only after its replacement has caught up, and never if no replacement is
+//! possible.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +14,7 @@ use super::proposal::{Goal, Kind, Proposal};
 use super::view::{ClusterView, Health};
 use crate::cluster::region_tree::RegionInfo;
 
-/// What a region needs, the most urgent first.
+/// Returns the most urgent repair that a region needs, if any.
 #[must_use]
 pub fn check(view: &ClusterView<'_>, region: &RegionInfo) -> Option<Proposal> {
     if view.busy.contains(&region.meta.id()) || region.leader.is_none() {
@@ -89,7 +90,7 @@ fn add_missing(view: &ClusterView<'_>, region: &RegionInfo) -> Option<Proposal> 
     place(region, "add-missing-replica", voters)
 }
 
-/// A learner that an operator left behind becomes a voter where one is missing, and goes where none is.
+/// Promotes a learner left behind by an operator if a voter is missing, and removes it otherwise.
 fn settle_learner(view: &ClusterView<'_>, region: &RegionInfo) -> Option<Proposal> {
     let learner = region.meta.peers.iter().find(|peer| peer.role() == PeerRole::Learner)?;
     let mut voters = voters(region);

@@ -1,4 +1,4 @@
-//! Spreads the regions of a group, such as those of a new index, over all stores.
+//! Region scattering: spreads a group of regions, such as those of a new index, over all stores.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,14 +9,15 @@ use super::proposal::{Goal, Kind, Proposal};
 use super::view::ClusterView;
 use crate::cluster::region_tree::RegionInfo;
 
-/// What a group has been given so far, by store.
+/// Number of peers and leaders of a group assigned to each store so far.
 #[derive(Clone, Debug, Default)]
 pub struct Group {
     peers: BTreeMap<StoreId, u64>,
     leaders: BTreeMap<StoreId, u64>,
 }
 
-/// Where a region of the group shall be; remembers it in the group. `None`: it cannot be moved now.
+/// Chooses a placement for a region and records it in `group`. Returns `None` if the region cannot be moved
+/// now.
 #[must_use]
 pub fn scatter(view: &ClusterView<'_>, region: &RegionInfo, group: &mut Group) -> Option<Proposal> {
     if !view.is_healthy(region) {

@@ -1,4 +1,5 @@
-//! The cluster as schedulers see it: stores with what they hold, and all regions. Pure data; the time comes with it.
+//! The schedulers' view of the cluster: stores with their peer and leader counts, all regions, and the
+//! current time. It is pure data.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
@@ -11,26 +12,26 @@ use super::proposal::{Goal, Proposal};
 use crate::cluster::region_tree::{RegionInfo, RegionTree};
 use crate::cluster::stores::{StoreInfo, Stores};
 
-/// With so much free space a store is given peers, however small a share of the disk it is.
+/// Free space that always suffices for new peers, regardless of the disk's capacity.
 const LOW_SPACE_BYTES_MAX: u64 = 8 << 30;
 
-/// What can be asked of a store.
+/// Scheduling state of a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Health {
-    /// Everything.
+    /// The store is fully available.
     Up,
-    /// Nothing new: it was silent for a moment.
+    /// The store has missed recent heartbeats and gets no new peers or leaders.
     Disconnected,
-    /// Nothing, and its replicas are replaced: it was silent for long.
+    /// The store has been unreachable for a long time, and its replicas are replaced.
     Down,
-    /// Its replicas are moved away: it is being decommissioned.
+    /// The store is being decommissioned, and its replicas are moved away.
     Offline,
-    /// It is gone for good.
+    /// The store has been permanently removed.
     Tombstone,
 }
 
 impl Health {
-    /// From what the store is meant to be and how long it was silent.
+    /// Derives the health from the store's state and the age of its last heartbeat.
     #[must_use]
     pub fn of(store: &StoreInfo, config: &ScheduleConfig, now_ms: u64) -> Self {
         let silent_s = now_ms.saturating_sub(store.heard_ms) / 1000;
@@ -43,7 +44,7 @@ impl Health {
         }
     }
 
-    /// As people read it.
+    /// Returns the name used in API responses and metrics.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -56,81 +57,81 @@ impl Health {
     }
 }
 
-/// A store and what it holds, with the operators under way taken as done.
+/// A store and its counts, as they will be once the running operators finish.
 #[derive(Clone, Debug)]
 pub struct StoreView {
-    /// Its id.
+    /// Store id.
     pub id: StoreId,
-    /// What can be asked of it.
+    /// Scheduling state.
     pub health: Health,
-    /// Silent for a moment, whatever else: it can neither give nor take now.
+    /// Whether the store has missed recent heartbeats, regardless of its state.
     pub silent: bool,
-    /// Where it is.
+    /// Location labels.
     pub labels: BTreeMap<String, String>,
-    /// Peers on it.
+    /// Number of peers.
     pub peers: i64,
-    /// Regions led from it.
+    /// Number of leaders.
     pub leaders: i64,
-    /// Peers being added.
+    /// Number of peers being added.
     pub adding: usize,
-    /// Peers being removed.
+    /// Number of peers being removed.
     pub removing: usize,
-    /// Whether it may take another peer by its space and its snapshots.
+    /// Whether its free space and snapshot load allow another peer.
     pub has_room: bool,
 }
 
 impl StoreView {
-    /// Whether it may get a peer.
+    /// Returns whether a peer may be added to this store.
     #[must_use]
     pub fn can_take_peer(&self, config: &ScheduleConfig) -> bool {
         self.health == Health::Up && self.has_room && self.adding < config.store_limit
     }
 
-    /// Whether it may get a leader.
+    /// Returns whether a leader may be transferred to this store.
     #[must_use]
     pub fn can_take_leader(&self) -> bool {
         self.health == Health::Up
     }
 }
 
-/// Changes that operators under way will bring.
+/// Pending effect of the running operators.
 #[derive(Clone, Debug, Default)]
 pub struct Influence {
     /// Regions with an operator.
     pub busy: HashSet<RegionId>,
-    /// By store: peers to come or go, leaders to come or go, peers being added, peers being removed.
+    /// Pending effect on each store, by store id.
     pub stores: HashMap<StoreId, StoreInfluence>,
 }
 
-/// What operators under way bring to one store.
+/// Pending effect of the running operators on one store.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct StoreInfluence {
-    /// Peers.
+    /// Net change in the peer count.
     pub peers: i64,
-    /// Leaders.
+    /// Net change in the leader count.
     pub leaders: i64,
-    /// Peers being added.
+    /// Number of peers being added.
     pub adding: usize,
-    /// Peers being removed.
+    /// Number of peers being removed.
     pub removing: usize,
 }
 
-/// Everything that a decision depends on.
+/// All inputs of a scheduling decision.
 pub struct ClusterView<'a> {
     /// All regions.
     pub regions: &'a RegionTree,
-    /// All stores but tombstones, by id.
+    /// All stores except tombstones, by id.
     pub stores: BTreeMap<StoreId, StoreView>,
-    /// Settings.
+    /// Scheduling configuration.
     pub config: &'a ScheduleConfig,
-    /// Unix milliseconds.
+    /// Current time, in Unix milliseconds.
     pub now_ms: u64,
-    /// Regions with an operator: they are left alone.
+    /// Regions with a running operator, which schedulers skip.
     pub busy: &'a HashSet<RegionId>,
 }
 
 impl<'a> ClusterView<'a> {
-    /// Counts what the stores hold.
+    /// Builds the view, counting the peers and leaders of each store.
     #[must_use]
     pub fn new(
         regions: &'a RegionTree,
@@ -160,7 +161,7 @@ impl<'a> ClusterView<'a> {
         ClusterView { regions, stores: views, config, now_ms, busy: &influence.busy }
     }
 
-    /// Counts a proposal as taken up, so that the next one sees its effect.
+    /// Applies a proposal to the store counts, so that later decisions see its effect.
     pub fn take(&mut self, region: &RegionInfo, proposal: &Proposal) {
         let Goal::Place { voters, .. } = &proposal.goal else { return };
         let held = |id: StoreId| region.meta.peers.iter().any(|peer| peer.store_id() == id);
@@ -179,14 +180,15 @@ impl<'a> ClusterView<'a> {
         }
     }
 
-    /// How many replicas a region can have: no more than there are stores. One that leaves counts until it is empty, so that its
-    /// replicas wait for successors.
+    /// Returns the target replica count, capped by the number of stores. An offline store counts until it is
+    /// empty, so that its replicas wait for replacements.
     #[must_use]
     pub fn replicas_wanted(&self) -> usize {
         (self.config.max_replicas as usize).min(self.stores.len().max(1))
     }
 
-    /// A region that may get an operator: it has none, a leader, and no change of members is on its way.
+    /// Returns whether a region can take an operator: it has none, has a leader, has sent a heartbeat and is
+    /// not in a joint state.
     #[must_use]
     pub fn is_idle(&self, region: &RegionInfo) -> bool {
         !self.busy.contains(&region.meta.id())
@@ -195,7 +197,8 @@ impl<'a> ClusterView<'a> {
             && !region.is_in_joint_state()
     }
 
-    /// Whether all its replicas are there and well, so that it may be moved about.
+    /// Returns whether a region is idle and has exactly the target number of healthy voters, so that it can
+    /// be moved.
     #[must_use]
     pub fn is_healthy(&self, region: &RegionInfo) -> bool {
         self.is_idle(region)
@@ -208,19 +211,20 @@ impl<'a> ClusterView<'a> {
             })
     }
 
-    /// The stores of a region's peers.
+    /// Iterates over the stores that hold a region's peers.
     pub fn stores_of<'b>(&'b self, region: &'b RegionInfo) -> impl Iterator<Item = &'b StoreView> + 'b {
         region.meta.peers.iter().filter_map(|peer| self.stores.get(&peer.store_id()))
     }
 
-    /// All regions, beginning at a place that `seed` chooses, so that the same ones are not always first.
+    /// Iterates over all regions from an offset chosen by `seed`, so that no region is always first.
     pub fn regions_from(&self, seed: u64) -> impl Iterator<Item = &'a Arc<RegionInfo>> {
         let count = self.regions.len().max(1);
         let skip = (seed % count as u64) as usize;
         self.regions.iter().skip(skip).chain(self.regions.iter().take(skip))
     }
 
-    /// Whether two stores differ so much that a peer or leader should move; counts as with one moved.
+    /// Returns whether two stores' counts differ enough to justify moving a peer or leader. The difference
+    /// must be at least 2.
     #[must_use]
     pub fn is_uneven(&self, source: i64, target: i64, total: i64) -> bool {
         let average = total / self.stores.len().max(1) as i64;

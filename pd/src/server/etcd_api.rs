@@ -19,13 +19,13 @@ use crate::error::Error;
 use crate::replicated::command::{Op, Outcome};
 use crate::replicated::etcd;
 
-/// What clients are told they talk to: the API is that of etcd 3.4.
+/// Version reported to clients. The API matches etcd 3.4.
 const ETCD_VERSION: &str = "3.4.23";
-/// How long handing the lead over may take.
+/// Timeout for a leader transfer.
 const TRANSFER_MAX: Duration = Duration::from_secs(3);
 
 impl PdService {
-    /// A header of the etcd service at the newest revision.
+    /// Returns an etcd response header at the current revision.
     pub(super) fn etcd_header(&self) -> ResponseHeader {
         let revision = self.store.read().revision();
         self.etcd_header_at(revision)
@@ -44,7 +44,11 @@ impl PdService {
         *header = Some(self.etcd_header_at(header.map_or(0, |header| header.revision)));
     }
 
-    /// Reads keys.
+    /// Handles the etcd `Range` RPC.
+    ///
+    /// # Errors
+    ///
+    /// Fails if this member is not the leader, the key is empty or the revision is unavailable.
     pub async fn etcd_range(&self, request: RangeRequest) -> Result<RangeResponse, Status> {
         let leading = self.leading()?;
         if request.key.is_empty() {
@@ -55,7 +59,11 @@ impl PdService {
         Ok(response)
     }
 
-    /// Writes a key.
+    /// Handles the etcd `Put` RPC.
+    ///
+    /// # Errors
+    ///
+    /// Fails if this member is not the leader, the request is invalid or replication fails.
     pub async fn etcd_put(&self, request: PutRequest) -> Result<PutResponse, Status> {
         match self.run_one(request_op::Request::RequestPut(request)).await? {
             response_op::Response::ResponsePut(response) => Ok(response),
@@ -63,7 +71,11 @@ impl PdService {
         }
     }
 
-    /// Removes keys.
+    /// Handles the etcd `DeleteRange` RPC.
+    ///
+    /// # Errors
+    ///
+    /// Fails if this member is not the leader, the request is invalid or replication fails.
     pub async fn etcd_delete_range(
         &self,
         request: DeleteRangeRequest,
@@ -78,10 +90,14 @@ impl PdService {
         let txn = TxnRequest { success: vec![RequestOp { request: Some(request) }], ..Default::default() };
         let mut response = self.etcd_txn(txn).await?;
         let op = response.responses.pop().and_then(|op| op.response);
-        op.ok_or_else(|| Status::internal("a transaction without an answer"))
+        op.ok_or_else(|| Status::internal("transaction returned no response"))
     }
 
-    /// Compares, then reads and writes.
+    /// Handles the etcd `Txn` RPC. Read-only transactions bypass the Raft log.
+    ///
+    /// # Errors
+    ///
+    /// Fails if this member is not the leader, the request is invalid or replication fails.
     pub async fn etcd_txn(&self, request: TxnRequest) -> Result<TxnResponse, Status> {
         let leading = self.leading()?;
         let mut response = if etcd::is_read_only(&request) {
@@ -110,7 +126,11 @@ impl PdService {
         }
     }
 
-    /// Forgets older versions.
+    /// Handles the etcd `Compact` RPC, which discards old versions.
+    ///
+    /// # Errors
+    ///
+    /// Fails if this member is not the leader, the revision is unavailable or replication fails.
     pub async fn etcd_compact(&self, request: CompactionRequest) -> Result<CompactionResponse, Status> {
         let leading = self.leading()?;
         match leading.store.propose(Op::Compact(request.revision)).await? {
@@ -119,7 +139,11 @@ impl PdService {
         }
     }
 
-    /// All leases.
+    /// Lists all leases.
+    ///
+    /// # Errors
+    ///
+    /// Fails if this member is not the leader.
     pub async fn lease_leases(&self, _request: LeaseLeasesRequest) -> Result<LeaseLeasesResponse, Status> {
         let leases = self.leading()?.store.read().leases();
         Ok(LeaseLeasesResponse {
@@ -128,7 +152,11 @@ impl PdService {
         })
     }
 
-    /// How this member is.
+    /// Returns this member's status.
+    ///
+    /// # Errors
+    ///
+    /// Never fails; the `Result` matches the gRPC handler signature.
     pub async fn etcd_status(&self, _request: StatusRequest) -> Result<StatusResponse, Status> {
         let (role, stats) = (self.store.role(), self.store.stats());
         let size_bytes = stats.size_bytes.load(Ordering::Relaxed) as i64;
@@ -145,7 +173,11 @@ impl PdService {
         })
     }
 
-    /// Nothing raises an alarm: a full disk stops the member.
+    /// Handles the etcd `Alarm` RPC. There are never any alarms, because a full disk stops the member.
+    ///
+    /// # Errors
+    ///
+    /// Returns `InvalidArgument` for a request to activate an alarm.
     pub async fn etcd_alarm(&self, request: AlarmRequest) -> Result<AlarmResponse, Status> {
         if request.action() == alarm_request::AlarmAction::Activate {
             return Err(Status::invalid_argument("etcdserver: alarms cannot be activated by hand"));
@@ -153,12 +185,20 @@ impl PdService {
         Ok(AlarmResponse { header: Some(self.etcd_header()), alarms: vec![] })
     }
 
-    /// The log is replaced by a snapshot by itself, so there is nothing to free.
+    /// Handles the etcd `Defragment` RPC as a no-op, because the log is compacted automatically.
+    ///
+    /// # Errors
+    ///
+    /// Never fails; the `Result` matches the gRPC handler signature.
     pub async fn etcd_defragment(&self, _request: DefragmentRequest) -> Result<DefragmentResponse, Status> {
         Ok(DefragmentResponse { header: Some(self.etcd_header()) })
     }
 
-    /// A checksum of all keys at the newest revision.
+    /// Returns a checksum of all keys at the current revision.
+    ///
+    /// # Errors
+    ///
+    /// Fails if this member is not the leader or another revision is requested.
     pub async fn etcd_hash(&self, request: HashKvRequest) -> Result<HashKvResponse, Status> {
         let leading = self.leading()?;
         let state = leading.store.read();
@@ -169,7 +209,11 @@ impl PdService {
         Ok(HashKvResponse { header, hash: state.hash(), compact_revision: state.compacted_revision() })
     }
 
-    /// Hands the lead to another member.
+    /// Transfers leadership to another member.
+    ///
+    /// # Errors
+    ///
+    /// Fails if this member is not the leader, the target is unknown or the transfer times out.
     pub async fn move_leader(&self, request: MoveLeaderRequest) -> Result<MoveLeaderResponse, Status> {
         self.leading()?;
         let all = self.members.all().iter();
@@ -183,7 +227,11 @@ impl PdService {
         Ok(MoveLeaderResponse { header: Some(self.etcd_header()) })
     }
 
-    /// A new lease.
+    /// Grants a lease.
+    ///
+    /// # Errors
+    ///
+    /// Fails if this member is not the leader, the TTL is not positive, the id is taken or replication fails.
     pub async fn lease_grant(&self, request: LeaseGrantRequest) -> Result<LeaseGrantResponse, Status> {
         let leading = self.leading()?;
         if request.ttl <= 0 {
@@ -200,7 +248,11 @@ impl PdService {
         }
     }
 
-    /// Ends a lease and removes its keys.
+    /// Revokes a lease and deletes its keys.
+    ///
+    /// # Errors
+    ///
+    /// Fails if this member is not the leader, the lease does not exist or replication fails.
     pub async fn lease_revoke(&self, request: LeaseRevokeRequest) -> Result<LeaseRevokeResponse, Status> {
         let leading = self.leading()?;
         if leading.leases.revoke(request.id).await? {
@@ -210,13 +262,21 @@ impl PdService {
         }
     }
 
-    /// Keeps a lease alive; TTL 0 in the answer: it is gone.
+    /// Renews a lease. A TTL of 0 in the response means that the lease has expired or does not exist.
+    ///
+    /// # Errors
+    ///
+    /// Fails if this member is not the leader.
     pub fn lease_keep_alive(&self, id: i64) -> Result<LeaseKeepAliveResponse, Status> {
         let ttl = self.leading()?.leases.keep_alive(id).unwrap_or(0);
         Ok(LeaseKeepAliveResponse { header: Some(self.etcd_header()), id, ttl })
     }
 
-    /// How long a lease still lives; TTL -1: it is gone.
+    /// Returns a lease's remaining TTL, or -1 if it does not exist.
+    ///
+    /// # Errors
+    ///
+    /// Fails if this member is not the leader.
     pub async fn lease_time_to_live(
         &self,
         request: LeaseTimeToLiveRequest,
@@ -232,7 +292,11 @@ impl PdService {
         Ok(LeaseTimeToLiveResponse { header, id: request.id, ttl, granted_ttl: lease.ttl_s, keys })
     }
 
-    /// The members as the etcd service sees them.
+    /// Lists the members in etcd's format.
+    ///
+    /// # Errors
+    ///
+    /// Never fails; the `Result` matches the gRPC handler signature.
     pub async fn member_list(&self, _request: MemberListRequest) -> Result<MemberListResponse, Status> {
         let describe = |member: rutile_proto::pdpb::Member| etcdserverpb::Member {
             id: member.member_id,
@@ -246,7 +310,7 @@ impl PdService {
     }
 }
 
-/// etcd's own status codes for its own texts: clients look at both.
+/// Maps an etcd error message to the status code that etcd uses for it. Clients check both.
 fn refusal(text: String) -> Status {
     if text.contains("lease not found") {
         Status::not_found(text)

@@ -1,7 +1,8 @@
-//! Requests that another member must answer, sent on to it.
+//! Request forwarding between PD members.
 //!
-//! A client that cannot reach the leader asks another member and names the leader in `pd-forwarded-host`. Clients of the
-//! etcd service and of the HTTP API may ask any member: what only the leader can answer is sent on without being asked.
+//! A client that cannot reach the leader sends its request to another member and names the leader in
+//! `pd-forwarded-host`. Clients of the etcd service and the HTTP API may contact any member; requests that
+//! need the leader are forwarded automatically.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -19,9 +20,9 @@ use tonic::transport::Channel;
 
 use super::PdService;
 
-/// Set by clients: the URL of the member that shall answer.
+/// Header set by clients to the URL of the member that should handle the request.
 const FORWARDED_HOST: &str = "pd-forwarded-host";
-/// Set by us, so that a request is sent on once at most.
+/// Header set when forwarding, so that a request is forwarded at most once.
 const FORWARDED_BY: &str = "rutile-forwarded-by";
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -46,7 +47,7 @@ impl Channels {
     }
 }
 
-/// Where a request must go; `None` = it is answered here.
+/// Returns the URL to forward a request to, or `None` if it is handled locally.
 fn destination(service: &PdService, request: &Request) -> Option<String> {
     if !service.members.is_group() || request.headers().contains_key(FORWARDED_BY) {
         return None;
@@ -69,7 +70,7 @@ fn destination(service: &PdService, request: &Request) -> Option<String> {
     leader.client_urls.into_iter().next().filter(|url| *url != service.config.client_url())
 }
 
-/// Sends a request on to the leader if it must answer it.
+/// Middleware that forwards a request to the leader when necessary.
 pub async fn to_leader(State(service): State<Arc<PdService>>, request: Request, next: Next) -> Response {
     let Some(url) = destination(&service, &request) else { return next.run(request).await };
     let grpc = request

@@ -1,4 +1,4 @@
-//! The gRPC services, and their router joined with HTTP's.
+//! PD's gRPC services, and the router that combines them with the HTTP API.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -23,12 +23,12 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::{PdService, forward, http, meta_storage, watch};
 
-/// Largest request: a transaction of the etcd service or a long split report.
+/// Maximum request size, large enough for an etcd transaction or a long split report.
 const MESSAGE_SIZE_BYTES_MAX: usize = 32 << 20;
 
 type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
-/// All services of the client port.
+/// Builds the router for the client port.
 pub fn router(service: Arc<PdService>) -> axum::Router {
     let api = Api(service.clone());
     tonic::service::Routes::new(PdServer::new(api.clone()).max_decoding_message_size(MESSAGE_SIZE_BYTES_MAX))
@@ -54,7 +54,8 @@ struct Api(Arc<PdService>);
 macro_rules! unary {
     ($($method:ident, $to:ident, $request:ty, $response:ty;)*) => {
         $(
-            // What `async_trait` makes of an async fn; it does not look into this macro.
+            // This is the expansion of an `async fn` under `async_trait`, which does not process macro
+            // invocations.
             fn $method<'a, 'b>(
                 &'a self,
                 request: Request<$request>,
@@ -105,7 +106,8 @@ impl Pd for Api {
 
     type TsoStream = Answers<TsoResponse>;
 
-    /// One answer per request, in order; the response's headers go out before the first request is read.
+    /// Sends one response per request, in order. The response headers are sent before the first request is
+    /// read.
     async fn tso(
         &self,
         request: Request<Streaming<TsoRequest>>,

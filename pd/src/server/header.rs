@@ -1,4 +1,5 @@
-//! Headers: every answer carries one with the cluster's id; most requests must carry the right id.
+//! Request and response headers. Every response carries the cluster id, and most requests must carry the
+//! matching id.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -11,7 +12,7 @@ use super::leading::Leading;
 use crate::cluster::CLUSTER_ID_KEY;
 
 impl PdService {
-    /// The cluster's id; 0 until a first leader chose it.
+    /// Returns the cluster id, or 0 until the first leader has generated it.
     #[must_use]
     pub fn cluster_id(&self) -> u64 {
         match self.cluster_id.load(Ordering::Relaxed) {
@@ -24,7 +25,7 @@ impl PdService {
         }
     }
 
-    /// The header that requests of this process carry.
+    /// Returns the request header for in-process callers.
     #[must_use]
     pub fn request_header(&self) -> Option<RequestHeader> {
         Some(RequestHeader { cluster_id: self.cluster_id(), ..Default::default() })
@@ -43,13 +44,13 @@ impl PdService {
         self.error(ErrorType::NotBootstrapped, "cluster is not bootstrapped")
     }
 
-    /// Refuses requests for another cluster, and all requests while this member does not lead.
+    /// Checks the cluster id and returns the leader state. Fails if this member is not the leader.
     pub(super) fn check(&self, header: Option<&RequestHeader>) -> Result<Arc<Leading>, Status> {
         self.check_cluster(header)?;
         self.leading()
     }
 
-    /// Refuses requests for another cluster.
+    /// Rejects requests addressed to another cluster.
     pub(super) fn check_cluster(&self, header: Option<&RequestHeader>) -> Result<(), Status> {
         let got = header.map_or(0, |header| header.cluster_id);
         let need = self.cluster_id();

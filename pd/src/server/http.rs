@@ -1,4 +1,4 @@
-//! The HTTP API: the cluster map as JSON, metrics as text.
+//! The read-only HTTP API: cluster metadata as JSON, and metrics as text.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -22,7 +22,7 @@ use crate::schedule::view::Health;
 
 type Service = State<Arc<PdService>>;
 
-/// Routes under `/pd/api/v1`, `/metrics` and `/health`.
+/// Builds the routes under `/pd/api/v1`, `/metrics` and `/health`.
 pub fn router(service: Arc<PdService>) -> Router {
     Router::new()
         .route("/pd/api/v1/regions", get(regions))
@@ -44,7 +44,7 @@ pub fn router(service: Arc<PdService>) -> Router {
         .with_state(service)
 }
 
-/// 503: this member does not lead.
+/// HTTP 503 response: this member is not the leader.
 pub struct NotLeading;
 
 impl From<tonic::Status> for NotLeading {
@@ -149,7 +149,7 @@ async fn cluster(State(service): Service) -> Result<Json<Value>, NotLeading> {
     })))
 }
 
-/// Regions with fewer replicas on stores that answer than they could have.
+/// Counts the regions that have fewer replicas on live stores than the target.
 fn lacking_replicas(view: &crate::cluster::View, config: &ScheduleConfig, now_ms: u64) -> usize {
     let wanted =
         view.stores.iter().filter(|store| !store.is_tombstone()).count().min(config.max_replicas as usize);
@@ -169,7 +169,7 @@ async fn hot_read(State(service): Service) -> Result<Json<Value>, NotLeading> {
     hot(&service, Flow::Read)
 }
 
-/// Hot regions, the hottest first.
+/// Lists the hot regions, hottest first.
 fn hot(service: &PdService, flow: Flow) -> Result<Json<Value>, NotLeading> {
     let leading = service.leading()?;
     let regions: Vec<Value> = leading.with_view(service.clock.now_ms(), |cluster, _| {
@@ -179,7 +179,7 @@ fn hot(service: &PdService, flow: Flow) -> Result<Json<Value>, NotLeading> {
 }
 
 async fn metrics(State(service): Service) -> String {
-    // Only the leader knows.
+    // Only the leader has these values.
     service.metrics.store_states.reset();
     service.metrics.store_bytes.reset();
     service.metrics.regions_unwell.set(0);
@@ -318,7 +318,7 @@ fn store_json(view: &crate::cluster::View, info: &StoreInfo, now_ms: u64, config
     })
 }
 
-/// Bytes as people read them.
+/// Formats a byte count in human-readable units.
 fn size(bytes: u64) -> String {
     let units = ["B", "KiB", "MiB", "GiB", "TiB"];
     let at = (0..units.len() - 1).take_while(|at| bytes >> (10 * (at + 1)) > 0).count();

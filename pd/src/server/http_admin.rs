@@ -1,4 +1,4 @@
-//! The HTTP API that changes something: operators, schedulers, settings, decommissioning.
+//! The administrative HTTP API: operators, schedulers, configuration and store decommissioning.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ use crate::schedule::view::Health;
 
 type Service = State<Arc<PdService>>;
 
-/// Routes that change something, and those that show what they change.
+/// Builds the administrative routes.
 pub fn router() -> Router<Arc<PdService>> {
     Router::new()
         .route("/pd/api/v1/operators", get(operators).post(add_operator))
@@ -40,15 +40,15 @@ pub fn router() -> Router<Arc<PdService>> {
         .route("/pd/api/v1/store/{id}/progress", get(progress))
 }
 
-/// What a request is refused with.
+/// Error response of the administrative API.
 pub enum Refused {
-    /// 503.
+    /// HTTP 503: this member is not the leader.
     NotLeading,
-    /// 400, with the reason.
+    /// HTTP 400, with the reason.
     Bad(String),
-    /// 404, with what is missing.
+    /// HTTP 404, with a description of the missing object.
     Missing(String),
-    /// 500: it may or may not have happened.
+    /// HTTP 500: the change may or may not have been applied.
     Failed(String),
 }
 
@@ -107,11 +107,11 @@ async fn cancel_operator(State(service): Service, Path(region): Path<RegionId>) 
     let leading = service.leading()?;
     match leading.scheduling.controller.lock().cancel(region) {
         true => Ok(Json(json!("The pending operator is canceled."))),
-        false => Err(Refused::Missing(format!("region {region} has no operator under way"))),
+        false => Err(Refused::Missing(format!("region {region} has no running operator"))),
     }
 }
 
-/// The body of a new operator.
+/// Request body for creating an operator.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct NewOperator {
@@ -285,7 +285,7 @@ async fn replication_config(State(service): Service) -> Answer {
     Ok(Json(replication(&service.leading()?.scheduling.config())))
 }
 
-/// Settings by name; a name may begin with `schedule.` or `replication.`.
+/// Updates settings by name. A name may have the prefix `schedule.` or `replication.`.
 async fn set_config(State(service): Service, Json(wanted): Json<serde_json::Map<String, Value>>) -> Answer {
     let leading = service.leading()?;
     let mut config = ScheduleConfig::clone(&leading.scheduling.config());
@@ -320,7 +320,12 @@ async fn set_state(service: Service, Path(id): Path<StoreId>, Query(wanted): Que
     Ok(Json(json!("The store's state is updated.")))
 }
 
-/// Begins to move everything off a store. Refused when the others are too few to hold the replicas.
+/// Marks a store as offline, so that its replicas are moved away.
+///
+/// # Errors
+///
+/// Fails if this member is not the leader, the store is unknown or a tombstone, or too few other stores are
+/// up to hold the replicas.
 pub async fn decommission(State(service): Service, Path(id): Path<StoreId>) -> Answer {
     let leading = service.leading()?;
     let now_ms = service.clock.now_ms();
@@ -345,7 +350,7 @@ pub async fn decommission(State(service): Service, Path(id): Path<StoreId>) -> A
     Ok(Json(json!("The store is set as Offline.")))
 }
 
-/// What a store that leaves still holds.
+/// Reports the decommissioning progress of a store.
 async fn progress(State(service): Service, Path(id): Path<StoreId>) -> Answer {
     let leading = service.leading()?;
     let view = leading.cluster.view();

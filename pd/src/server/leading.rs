@@ -1,5 +1,4 @@
-//! What only the leader has: everything that is read from the replicated state when its term begins, and thrown away when
-//! the term ends.
+//! Leader-only state, loaded from the replicated store when a term begins and discarded when it ends.
 
 use std::sync::Arc;
 
@@ -18,37 +17,37 @@ use crate::replicated::command::SystemBatch;
 use crate::replicated::{Replicated, Role};
 use prost::Message as _;
 
-/// The leader's view of the cluster, for one term.
+/// The state of the PD leader for one term.
 pub struct Leading {
-    /// Refuses writes in any other term.
+    /// The replicated store, bound to this term so that writes in any other term fail.
     pub store: Arc<Replicated>,
     /// Stores and regions.
     pub cluster: Arc<Cluster>,
-    /// Ids.
+    /// Id allocator.
     pub ids: IdAllocator,
     /// Safe points.
     pub safe_points: SafePoints,
-    /// Lifetimes of the etcd service's leases.
+    /// Lease deadlines of the etcd service.
     pub leases: Arc<Leases>,
-    /// Settings and operators.
+    /// Scheduling configuration and operators.
     pub scheduling: Scheduling,
-    /// No store joins while the cluster's release is raised.
+    /// Prevents stores from joining while the cluster release is being raised.
     pub releasing: tokio::sync::Mutex<()>,
     tasks: Mutex<Vec<JoinHandle<()>>>,
 }
 
 impl Leading {
-    /// Whether this term goes on and nobody else can lead at this moment.
+    /// Returns whether this member still holds the leader lease for this term.
     pub fn is_valid(&self) -> bool {
         self.store.holds_lease(self.store.bound_term())
     }
 
-    /// Writes what is known and not written yet, at a clean stop.
+    /// Flushes pending state on a clean shutdown.
     pub async fn close(&self) {
         self.stop();
         for result in [self.cluster.flush().await, self.ids.close().await] {
             if let Err(error) = result {
-                tracing::warn!(%error, "not everything was written at the stop; the next start recovers it");
+                tracing::warn!(%error, "failed to flush state during shutdown; the next start recovers it");
             }
         }
     }
@@ -67,7 +66,7 @@ impl Drop for Leading {
 }
 
 impl PdService {
-    /// Begins to serve as the leader of a term.
+    /// Starts serving as the leader of `term`.
     pub(super) async fn begin(self: &Arc<Self>, term: u64) -> Result<()> {
         let store = self.store.in_term(term);
         let cluster = Cluster::open(store.clone(), self.clock.now_ms()).await?;
@@ -92,7 +91,7 @@ impl PdService {
         Ok(())
     }
 
-    /// Serves no more: another member leads, or none.
+    /// Stops serving as the leader.
     pub(super) fn end(&self) -> Option<Arc<Leading>> {
         self.tso.end();
         let leading = self.leading.write().take();
@@ -102,28 +101,28 @@ impl PdService {
         leading
     }
 
-    /// Follows the group: serves while this member leads. Runs until dropped.
+    /// Watches Raft leadership and serves while this member is the leader. Runs until dropped.
     pub(super) async fn follow_role(self: Arc<Self>) {
         let mut roles = self.store.roles();
         let mut led = 0;
         loop {
             let role: Role = *roles.borrow_and_update();
             if led != 0 && (!role.leading || role.term != led) {
-                tracing::info!(term = led, "this member does not lead any more");
+                tracing::info!(term = led, "this member is no longer the leader");
                 drop(self.end());
                 led = 0;
             }
             if role.leading && led == 0 {
                 match self.begin(role.term).await {
                     Ok(()) => {
-                        tracing::info!(term = role.term, "this member leads");
+                        tracing::info!(term = role.term, "this member became the leader");
                         led = role.term;
                     }
                     Err(error) if self.store.role() == role => {
-                        tracing::error!(%error, "this member cannot lead");
+                        tracing::error!(%error, "failed to start serving as the leader");
                         self.store.transfer_leader(0, std::time::Duration::from_secs(1)).await;
                     }
-                    Err(error) => tracing::info!(%error, "the lead was lost at once"),
+                    Err(error) => tracing::info!(%error, "lost leadership before serving"),
                 }
             }
             if self.store.role() != role {
@@ -134,14 +133,14 @@ impl PdService {
                 () = self.introduced.notified(), if led != 0 => {
                     let store = self.store.in_term(led);
                     if let Err(error) = self.record_members(&store).await {
-                        tracing::debug!(%error, "the members were not recorded");
+                        tracing::debug!(%error, "failed to record the members");
                     }
                 }
             }
         }
     }
 
-    /// Writes what the members say of themselves, where it is news.
+    /// Persists the members' introductions that differ from their stored records.
     async fn record_members(&self, store: &Replicated) -> Result<()> {
         let mut batch = SystemBatch::default();
         let mut told = self.introductions.lock().clone();
@@ -162,7 +161,7 @@ impl PdService {
             if known.is_some_and(|known| !known.admits(record.incarnation, record.successor_id))
                 && self.members.is_group()
             {
-                continue; // refused when it introduces itself again
+                continue; // This member is rejected when it next introduces itself.
             }
             batch = batch.put(key, record.encode_to_vec());
         }

@@ -1,4 +1,4 @@
-//! The ports, and who may ask for what there.
+//! PD's listening ports and their access policies.
 
 use std::sync::Arc;
 
@@ -10,20 +10,20 @@ use tokio::task::JoinHandle;
 
 use super::PdService;
 
-/// An open port.
+/// A listening port.
 pub struct Listener {
     stop: oneshot::Sender<()>,
     task: JoinHandle<()>,
 }
 
 impl Listener {
-    /// The port of clients, stores and operators.
+    /// Serves the client port, used by clients, stores and administrators.
     pub fn for_clients(listener: TcpListener, router: Router, service: Arc<PdService>) -> Self {
         let door = Door { certificates: Certificates::Optional, role_for };
         Listener::spawn(listener, router, door, move |count| service.metrics.connections.set(count as i64))
     }
 
-    /// The port of the other members.
+    /// Serves the peer port, used by the other members.
     pub fn for_members(listener: TcpListener, router: Router) -> Self {
         Listener::spawn(
             listener,
@@ -44,7 +44,7 @@ impl Listener {
         Listener { stop, task: tokio::spawn(rutile_net::serve(listener, router, door, stopped, count)) }
     }
 
-    /// Accepts no more, lets running requests finish for a moment, then closes.
+    /// Stops accepting connections, briefly waits for running requests and closes the port.
     pub async fn shutdown(self) {
         drop(self.stop);
         if self.task.await.is_err() {
@@ -53,7 +53,7 @@ impl Listener {
     }
 }
 
-/// What is not named is administration.
+/// Returns the role required for a path. Unlisted paths require the admin role.
 fn role_for(path: &str) -> Role {
     match path.rsplit_once('/').unwrap_or_default() {
         ("", "status" | "health" | "metrics") => Role::Anybody,

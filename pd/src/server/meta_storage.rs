@@ -1,4 +1,5 @@
-//! What TiKV asks of PD beside the cluster map: the etcd service's keys under other names, and resource groups, of which there are none.
+//! Auxiliary services that TiKV requires of PD: meta storage, which maps onto the etcd service, and a
+//! resource manager without any resource groups.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -14,6 +15,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::{PdService, watch};
 
+/// Implements the meta storage and resource manager gRPC services.
 pub struct Api(pub Arc<PdService>);
 
 type Answer<T> = Result<Response<T>, Status>;

@@ -1,4 +1,4 @@
-//! The server: opens everything in order, serves gRPC and HTTP on one port, stops in the opposite order.
+//! The PD server: starts its components, serves gRPC and HTTP on one port, and shuts down in reverse order.
 
 mod etcd_api;
 mod forward;
@@ -39,7 +39,7 @@ use self::listener::Listener;
 pub use self::recover::recover;
 pub use self::service::PdService;
 
-/// How long a leader that stops waits for another one.
+/// Timeout for the leader transfer during shutdown.
 const HAND_OVER: Duration = Duration::from_secs(1);
 
 /// A running placement driver.
@@ -48,18 +48,28 @@ pub struct Server {
     inbox: Inbox,
     tasks: Mutex<Vec<JoinHandle<()>>>,
     listeners: tokio::sync::Mutex<Vec<Listener>>,
-    /// Held until everything is written.
+    /// Data directory lock, held until shutdown has written everything.
     lock: Mutex<Option<File>>,
 }
 
 impl Server {
-    /// Opens the data directory. A single member leads when this returns; one of several joins the others, which needs
-    /// [`Server::serve_peers`]. Serves in process; [`Server::serve`] opens it to the network.
+    /// Opens the data directory and starts serving in-process callers. A single member is the leader when
+    /// this returns. A member of a group also needs [`Server::serve_peers`]. Call [`Server::serve`] to accept
+    /// network clients.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the configuration is invalid, the data directory is locked or corrupt, or another member
+    /// rejects this one.
     pub async fn start(config: Config) -> Result<Self> {
         Self::start_with_clock(config, Arc::new(SystemClock)).await
     }
 
-    /// The same with a given clock.
+    /// Starts the server like [`Server::start`], with the given clock.
+    ///
+    /// # Errors
+    ///
+    /// Fails in the same cases as [`Server::start`].
     pub async fn start_with_clock(config: Config, clock: Arc<dyn Clock>) -> Result<Self> {
         config.validate()?;
         let lock = lock_dir(&config)?;
@@ -111,13 +121,17 @@ impl Server {
         })
     }
 
-    /// The service, for callers in the same process.
+    /// Returns the service, for in-process callers.
     #[must_use]
     pub fn service(&self) -> Arc<PdService> {
         self.service.clone()
     }
 
     /// Serves gRPC and HTTP/1.1 on a bound socket until [`Server::shutdown`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if the socket's local address cannot be read.
     pub async fn serve(&self, listener: TcpListener) -> Result<SocketAddr> {
         let address = listener.local_addr().map_err(Error::io("client address"))?;
         let listener =
@@ -126,7 +140,11 @@ impl Server {
         Ok(address)
     }
 
-    /// Takes messages of the other members on a bound socket until [`Server::shutdown`].
+    /// Serves the other members on a bound socket until [`Server::shutdown`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if the socket's local address cannot be read.
     pub async fn serve_peers(&self, listener: TcpListener) -> Result<SocketAddr> {
         let address = listener.local_addr().map_err(Error::io("peer address"))?;
         let router = peers::router(self.service.clone(), self.inbox.clone());
@@ -134,13 +152,13 @@ impl Server {
         Ok(address)
     }
 
-    /// Whether this member leads and serves.
+    /// Returns whether this member is the serving leader.
     #[must_use]
     pub fn is_leading(&self) -> bool {
         self.service.leading().is_ok()
     }
 
-    /// Writes what is known, hands the lead over, ends connections, stops. Calling it again does nothing.
+    /// Flushes pending state, transfers leadership, closes connections and stops. Idempotent.
     pub async fn shutdown(&self) {
         if self.lock.lock().is_none() {
             return;
@@ -149,10 +167,10 @@ impl Server {
         if let Ok(leading) = service.leading() {
             leading.close().await;
             if let Err(error) = service.tso.close().await {
-                tracing::warn!(%error, "the timestamp window was not given back; the next start recovers it");
+                tracing::warn!(%error, "failed to release the timestamp window; the next start skips past it");
             }
             if service.members.is_group() && !service.store.transfer_leader(0, HAND_OVER).await {
-                tracing::info!("no other member took the lead in time");
+                tracing::info!("leader transfer timed out during shutdown");
             }
         }
         for listener in self.listeners.lock().await.drain(..) {
@@ -178,7 +196,7 @@ impl Drop for Server {
     }
 }
 
-/// Makes the data directory ours; the lock goes with the process.
+/// Locks the data directory. The lock is released when the process exits.
 fn lock_dir(config: &Config) -> Result<File> {
     let dir = &config.data_dir;
     std::fs::create_dir_all(dir).map_err(Error::io(dir))?;

@@ -1,7 +1,8 @@
-//! Messages between the members, over gRPC on the peer addresses.
+//! Raft transport between PD members, over gRPC on the peer addresses.
 //!
-//! One task per member sends what waits for it on one stream; a snapshot goes on a stream of its own, so that heartbeats
-//! overtake it. A member that cannot be reached loses messages: raft repeats what matters.
+//! One task per member sends its queued messages on a single stream. Each snapshot uses a separate stream so
+//! that it does not delay heartbeats. Messages to an unreachable member are dropped; Raft retransmits what it
+//! needs.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -26,28 +27,28 @@ use crate::config::Member;
 use crate::members::Members;
 use crate::replicated::{Inbox, Outbox, SEATS};
 
-/// Messages that may wait for one member.
+/// Capacity of each member's send queue.
 const QUEUE_MAX: usize = 4096;
-/// Bytes of a message in one chunk.
+/// Maximum payload of one chunk.
 const CHUNK_SIZE_BYTES: usize = 1 << 20;
-/// Longer messages are not put together: no state is that large.
+/// Maximum size of a reassembled message, far above any real snapshot.
 const MESSAGE_SIZE_BYTES_MAX: usize = 2 << 30;
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 const RETRY: Duration = Duration::from_millis(100);
-/// A refusal is logged once in so long.
+/// Minimum interval between log messages about being rejected by a member.
 const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Sends messages of the raft thread to the other members.
+/// Queues the Raft thread's messages for the other members.
 pub struct GrpcOutbox {
     queues: HashMap<u64, mpsc::Sender<Message>>,
     inbox: Inbox,
 }
 
-/// Messages that wait for the member of this raft id.
+/// The send queue of each other member, with its Raft id.
 pub type Queues = Vec<(u64, mpsc::Receiver<Message>)>;
 
 impl GrpcOutbox {
-    /// An outbox, and the queues that tasks must empty.
+    /// Creates the transport and the queues that the sender tasks must drain.
     pub fn new(members: &Members, inbox: Inbox) -> (Self, Queues) {
         let (mut queues, mut receivers) = (HashMap::new(), Vec::new());
         for member in members.others() {
@@ -72,7 +73,7 @@ impl Outbox for GrpcOutbox {
     }
 }
 
-/// Sends what waits for a member until the queue closes.
+/// Sends a member's queued messages, reconnecting as needed, until the queue closes.
 pub async fn run_sender(
     service: Arc<PdService>,
     inbox: Inbox,
@@ -96,7 +97,7 @@ pub async fn run_sender(
             refused_at = Some(tokio::time::Instant::now());
             tracing::error!("{url} refuses this member: {}", refused.message());
         }
-        // What waits is old by the time the member can be reached.
+        // Drop messages during the backoff; they would be stale by the time the member is reachable.
         let pause = tokio::time::sleep(RETRY);
         tokio::pin!(pause);
         loop {
@@ -117,7 +118,7 @@ async fn lost(inbox: &Inbox, message: &Message) {
     }
 }
 
-/// One connection's life. `Ok`: the queue is closed.
+/// Sends messages over one connection. Returns `Ok` when the queue closes.
 async fn session(
     service: &Arc<PdService>,
     inbox: &Inbox,
@@ -169,7 +170,7 @@ async fn send_snapshot(
     let chunks = futures::stream::iter(std::iter::once(first).chain(cut(&message)));
     let sent = client.messages(chunks).await;
     if let Err(status) = &sent {
-        tracing::warn!(to = raft_id, error = status.message(), "a snapshot did not go out");
+        tracing::warn!(to = raft_id, error = status.message(), "failed to send a snapshot");
     }
     inbox.snapshot_sent(raft_id, sent.is_ok()).await;
 }
@@ -194,7 +195,11 @@ async fn connect(url: &str) -> Result<Channel, Status> {
     endpoint.dial().await.map_err(|e| Status::unavailable(e.to_string()))
 }
 
-/// Asks every member that can be reached whether it accepts this one; the first refusal is the answer.
+/// Checks with every reachable member that it accepts this one.
+///
+/// # Errors
+///
+/// Returns the first rejection reason. Unreachable members are ignored.
 pub async fn ask_all(service: &PdService) -> Result<(), String> {
     let ask = |url: String| async move {
         let asked = async {
@@ -204,14 +209,14 @@ pub async fn ask_all(service: &PdService) -> Result<(), String> {
         };
         match tokio::time::timeout(2 * CONNECT_TIMEOUT, asked).await {
             Ok(Err(status)) if status.code() == Code::FailedPrecondition => Err(status.message().to_owned()),
-            _ => Ok(()), // it is not there, or not ready
+            _ => Ok(()), // The member is unreachable or not ready.
         }
     };
     let asked = service.members.others().map(|member| ask(service.peer_url(member)));
     futures::future::join_all(asked).await.into_iter().collect()
 }
 
-/// The service on the peer address.
+/// Builds the router for the peer port.
 pub fn router(service: Arc<PdService>, inbox: Inbox) -> axum::Router {
     let server = PeerServer::new(Api { service, inbox }).max_decoding_message_size(4 * CHUNK_SIZE_BYTES);
     tonic::service::Routes::new(server).prepare().into_axum_router()
@@ -253,7 +258,7 @@ impl Peer for Api {
                 .map_err(|e| Status::invalid_argument(format!("not a raft message: {e}")))?;
             data.clear();
             if message.from != sender {
-                return Err(Status::invalid_argument("a raft message in another member's name"));
+                return Err(Status::invalid_argument("Raft message sender does not match the introduced member"));
             }
             self.inbox.step(message);
         }
@@ -262,7 +267,7 @@ impl Peer for Api {
 }
 
 impl PdService {
-    /// What this member says of itself.
+    /// Returns this member's identity, as sent to the other members.
     pub(super) fn introduction(&self) -> Introduction {
         Introduction {
             name: self.members.me().name.clone(),
@@ -298,7 +303,7 @@ impl PdService {
             .map_err(Status::failed_precondition)
     }
 
-    /// Where a member is: a successor may be elsewhere than the list says.
+    /// Returns a member's peer URL. A replacement member may have a different URL from the configured one.
     pub(super) fn peer_url(&self, member: &Member) -> String {
         let told = self
             .introductions

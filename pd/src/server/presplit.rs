@@ -1,4 +1,4 @@
-//! Splits and scatters that clients ask for before they load data.
+//! Region split and scatter RPCs, used by clients before they load data.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,11 +16,11 @@ use super::leading::Leading;
 use crate::schedule::operator::{Operator, Step};
 use crate::schedule::proposal::Kind;
 
-/// Keys of one request.
+/// Maximum number of split keys per request.
 const KEYS_MAX: usize = 4096;
-/// Between two looks at how far it is.
+/// Interval between progress checks.
 const POLL: Duration = Duration::from_millis(20);
-/// How long one try lasts; a request says how many it wants.
+/// Duration of one attempt. The request's `retry_limit` sets the number of attempts.
 const TRY: Duration = Duration::from_secs(2);
 const TRIES_DEFAULT: u64 = 5;
 const TRIES_MAX: u64 = 30;
@@ -40,7 +40,11 @@ fn to_wire(ids: Vec<RegionId>) -> Vec<u64> {
 }
 
 impl PdService {
-    /// Spreads regions over the stores.
+    /// Scatters regions across the stores.
+    ///
+    /// # Errors
+    ///
+    /// Fails if this member is not the leader or the cluster id does not match.
     pub async fn scatter_region(
         &self,
         request: ScatterRegionRequest,
@@ -51,7 +55,7 @@ impl PdService {
             true if request.region_id() != RegionId::UNSET => vec![request.region_id()],
             true => request.region.iter().map(|region| region.id()).collect(),
         };
-        // A region that a split has just made may be known to the client alone.
+        // PD may not have heard of a newly split region yet.
         if let Some(region) = request.region
             && leading.cluster.view().regions.by_id(region.id()).is_none()
         {
@@ -67,7 +71,8 @@ impl PdService {
         Ok(ScatterRegionResponse { header, finished_percentage, failed_regions_id: to_wire(failed) })
     }
 
-    /// Those that cannot be moved yet are tried again. Answers those that could not be moved, and why.
+    /// Scatters regions, retrying those that cannot be moved yet. Returns the ids that failed and the last
+    /// error.
     async fn scatter_all(
         &self,
         leading: &Leading,
@@ -92,7 +97,11 @@ impl PdService {
         }
     }
 
-    /// Makes keys (PD form) the first ones of regions; returns when they are, or when it takes too long.
+    /// Splits regions at the given encoded keys, and waits until the splits complete or time out.
+    ///
+    /// # Errors
+    ///
+    /// Fails if this member is not the leader or the cluster id does not match.
     pub async fn split_regions(&self, request: SplitRegionsRequest) -> Result<SplitRegionsResponse, Status> {
         let leading = self.check(request.header.as_ref())?;
         match self.split_at(&leading, request.split_keys, request.retry_limit).await {
@@ -108,7 +117,11 @@ impl PdService {
         }
     }
 
-    /// The same, and spreads the regions over the stores.
+    /// Splits regions at the given encoded keys and scatters the resulting regions.
+    ///
+    /// # Errors
+    ///
+    /// Fails if this member is not the leader or the cluster id does not match.
     pub async fn split_and_scatter_regions(
         &self,
         request: SplitAndScatterRegionsRequest,
@@ -132,7 +145,8 @@ impl PdService {
         })
     }
 
-    /// The regions that begin at one of the keys in the end, and how many percent of the keys those are.
+    /// Splits at `keys`. Returns the ids of the regions that start at one of them, and the percentage of keys
+    /// that were split.
     async fn split_at(
         &self,
         leading: &Leading,
@@ -143,7 +157,7 @@ impl PdService {
         keys.dedup();
         keys.retain(|key| !key.is_empty());
         if keys.is_empty() || keys.len() > KEYS_MAX {
-            return Err(format!("between 1 and {KEYS_MAX} keys can be split at, not {}", keys.len()));
+            return Err(format!("the number of split keys must be between 1 and {KEYS_MAX}, not {}", keys.len()));
         }
         let deadline = tokio::time::Instant::now() + patience(retry_limit);
         loop {
@@ -172,7 +186,7 @@ impl PdService {
                 let operator =
                     Operator::new(&region, "split-regions", Kind::Split, steps, self.clock.now_ms());
                 if let Err(error) = leading.add_operator(operator) {
-                    tracing::debug!(region = %id, %error, "a region is not split now");
+                    tracing::debug!(region = %id, %error, "cannot split the region now");
                 }
             }
             leading.scheduling.wake();

@@ -1,4 +1,4 @@
-//! A stopped member goes on although most of the others are lost for good.
+//! Offline disaster recovery of PD after a permanent loss of quorum.
 
 use std::path::Path;
 
@@ -12,10 +12,15 @@ use crate::replicated::Replicated;
 use crate::replicated::command::SystemBatch;
 use crate::{Config, Result, id_alloc, tso};
 
-/// Beyond what the others may have given out without this member.
+/// Margin added to the id allocator, to skip ids that the lost members may have allocated without this one.
 const ID_LEAP: u64 = 100_000_000;
 
-/// Makes the member in `dir` the only one: the others are refused until they are replaced. So are all stores but `stores`, if any are named.
+/// Makes the stopped member in `dir` the only voter. The other members are rejected until they are replaced.
+/// If `stores` is not empty, all other stores become tombstones.
+///
+/// # Errors
+///
+/// Fails if the directory is in use, unreadable or corrupt.
 pub fn recover(dir: &Path, stores: &[StoreId]) -> Result<()> {
     let members = Members::of_dir(dir)?;
     let config = Config { data_dir: dir.to_owned(), ..Config::default() };

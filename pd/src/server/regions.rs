@@ -1,4 +1,4 @@
-//! Look-ups of regions, and what leaders tell of them.
+//! Region RPCs: lookups, heartbeats and split reports.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -20,25 +20,38 @@ use crate::cluster::View;
 use crate::cluster::region_tree::{RegionInfo, Update};
 use crate::schedule::{keyspace_split, operator};
 
-/// New regions that one split may make.
+/// Maximum number of new regions per split.
 const SPLIT_COUNT_MAX: u32 = 1024;
-/// Leaders split fresh clusters themselves: step in only when a region stays as it is for so long.
+/// Time for which a region must be unchanged before PD splits it at keyspace boundaries. In a new cluster,
+/// region leaders normally do this themselves.
 const KEYSPACE_SPLIT_AFTER_MS: u64 = 10_000;
 
 impl PdService {
-    /// The region that holds a key.
+    /// Returns the region that contains a key.
+    ///
+    /// # Errors
+    ///
+    /// Fails if this member is not the leader or the cluster id does not match.
     pub async fn get_region(&self, request: GetRegionRequest) -> Result<GetRegionResponse, Status> {
         let leading = self.check(request.header.as_ref())?;
         Ok(self.look_up(&leading, |view| view.regions.by_key(&request.region_key)))
     }
 
-    /// The region before the one that holds a key.
+    /// Returns the left neighbor of the region that contains a key.
+    ///
+    /// # Errors
+    ///
+    /// Fails if this member is not the leader or the cluster id does not match.
     pub async fn get_prev_region(&self, request: GetRegionRequest) -> Result<GetRegionResponse, Status> {
         let leading = self.check(request.header.as_ref())?;
         Ok(self.look_up(&leading, |view| view.regions.before_key(&request.region_key)))
     }
 
-    /// A region by its id.
+    /// Returns the region with the given id.
+    ///
+    /// # Errors
+    ///
+    /// Fails if this member is not the leader or the cluster id does not match.
     pub async fn get_region_by_id(&self, request: GetRegionByIdRequest) -> Result<GetRegionResponse, Status> {
         let leading = self.check(request.header.as_ref())?;
         Ok(self.look_up(&leading, |view| view.regions.by_id(request.region_id())))
@@ -66,7 +79,11 @@ impl PdService {
         }
     }
 
-    /// Regions of a range, in order.
+    /// Returns the regions of a key range, in order.
+    ///
+    /// # Errors
+    ///
+    /// Fails if this member is not the leader or the cluster id does not match.
     pub async fn scan_regions(&self, request: ScanRegionsRequest) -> Result<ScanRegionsResponse, Status> {
         let leading = self.check(request.header.as_ref())?;
         let view = leading.cluster.view();
@@ -87,7 +104,11 @@ impl PdService {
         })
     }
 
-    /// Regions of several ranges, without repetition, in order.
+    /// Returns the distinct regions of several key ranges, in order.
+    ///
+    /// # Errors
+    ///
+    /// Fails if this member is not the leader or the cluster id does not match.
     pub async fn batch_scan_regions(
         &self,
         request: BatchScanRegionsRequest,
@@ -136,7 +157,11 @@ impl PdService {
         Ok(BatchScanRegionsResponse { header: self.ok(), regions })
     }
 
-    /// Takes what a region's leader tells; the answer is what it shall do, if anything.
+    /// Handles a region heartbeat and returns a command for the region's leader, if there is one.
+    ///
+    /// # Errors
+    ///
+    /// Fails if this member is not the leader or the cluster id does not match.
     pub fn region_heartbeat(
         &self,
         request: &RegionHeartbeatRequest,
@@ -192,7 +217,7 @@ impl PdService {
         })
     }
 
-    /// The next step of the region's operator, if it has one.
+    /// Advances the region's operator and returns its next command, if any.
     fn operator_step(
         &self,
         leading: &Leading,
@@ -205,7 +230,7 @@ impl PdService {
         let mut answer = controller.on_heartbeat(&region, now_ms);
         let goes_on = controller.is_running(region.meta.id());
         if running && !goes_on {
-            leading.scheduling.wake(); // there is room for the next one
+            leading.scheduling.wake(); // An operator slot has become free.
         }
         if let Some(answer) = &mut answer {
             answer.header = self.ok();
@@ -213,7 +238,11 @@ impl PdService {
         answer
     }
 
-    /// Ids for the regions and peers of a split.
+    /// Allocates ids for the regions and peers of a split.
+    ///
+    /// # Errors
+    ///
+    /// Fails if this member is not the leader, the cluster id does not match or replication fails.
     pub async fn ask_batch_split(
         &self,
         request: AskBatchSplitRequest,
@@ -247,7 +276,11 @@ impl PdService {
         Ok(AskBatchSplitResponse { header: self.ok(), ids })
     }
 
-    /// A region's operator: under way, or the last one that ended.
+    /// Returns a region's running or most recently finished operator.
+    ///
+    /// # Errors
+    ///
+    /// Fails if this member is not the leader or the cluster id does not match.
     pub async fn get_operator(&self, request: GetOperatorRequest) -> Result<GetOperatorResponse, Status> {
         let leading = self.check(request.header.as_ref())?;
         let controller = leading.scheduling.controller.lock();
@@ -272,7 +305,11 @@ impl PdService {
         })
     }
 
-    /// Takes the regions of a finished split.
+    /// Records the regions produced by a split.
+    ///
+    /// # Errors
+    ///
+    /// Fails if this member is not the leader or the cluster id does not match.
     pub async fn report_batch_split(
         &self,
         request: ReportBatchSplitRequest,

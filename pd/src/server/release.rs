@@ -1,4 +1,5 @@
-//! The release of the cluster: what its oldest member or store has. It never goes back, as what is new may have been written since.
+//! The cluster release: the oldest release among the members and stores. It never decreases, because data may
+//! already have been written in a newer format.
 
 use rutile_proto::release::Release;
 
@@ -10,22 +11,23 @@ use crate::replicated::command::SystemBatch;
 const KEY: &[u8] = b"cluster/release";
 
 impl PdService {
-    /// None before the first store.
+    /// Returns the cluster release, or `None` before the first store has registered.
     pub(super) fn release(&self) -> Option<Release> {
         Release::parse(std::str::from_utf8(&self.store.system_get(KEY)?).ok()?)
     }
 
-    /// Why a process of this release cannot take part.
+    /// Checks that a process of the given release may join the cluster.
     pub(super) fn admits(&self, release: Release) -> std::result::Result<(), String> {
         match self.release().filter(|reached| release < *reached) {
             Some(reached) => Err(format!(
-                "all of this cluster has had Rutile {reached}: nothing older, or of another make, can join it"
+                "the cluster release is Rutile {reached}: older or non-Rutile processes cannot join it"
             )),
             None => Ok(()),
         }
     }
 
-    /// To be called with [`Leading::releasing`].
+    /// Raises the cluster release if every member and store has been upgraded. The caller must hold
+    /// `release_lock`.
     pub(super) async fn raise_release(&self, leading: &Leading) -> Result<()> {
         let stores = leading
             .cluster
@@ -41,7 +43,7 @@ impl PdService {
             stores.min(members).map(Release::series).filter(|oldest| Some(*oldest) > self.release())
         {
             leading.store.write_system(SystemBatch::default().put(KEY, oldest.to_string())).await?;
-            tracing::info!(release = %oldest, "the cluster's release");
+            tracing::info!(release = %oldest, "raised the cluster release");
         }
         Ok(())
     }

@@ -1,5 +1,5 @@
-//! Drives the schedulers: looks at the cluster from time to time, turns what they propose into operators, and sends these to
-//! the leaders of the regions.
+//! The scheduling loop: periodically runs the schedulers, turns their proposals into operators and sends the
+//! steps to region leaders.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -30,21 +30,21 @@ use crate::schedule::scatter::{self, Group};
 use crate::schedule::view::{ClusterView, Health};
 use crate::schedule::{builder, patrol};
 
-/// The settings, as JSON.
+/// Key of the scheduling configuration, stored as JSON.
 const CONFIG_KEY: &[u8] = b"config/schedule";
-/// Between two looks at the cluster.
+/// Interval between scheduling rounds.
 const INTERVAL: Duration = Duration::from_millis(500);
-/// Answers that may wait for one store.
+/// Capacity of each store's queue of heartbeat responses.
 const ANSWERS_MAX: usize = 1024;
-/// The keyspaces whose bounds regions keep.
+/// Keyspaces whose boundaries must be region boundaries.
 pub const KEYSPACE_IDS: [u32; 1] = [0];
-/// Groups of scattered regions that are remembered.
+/// Maximum number of scatter groups retained.
 const GROUPS_MAX: usize = 256;
 
-/// Settings, operators, and where to send them.
+/// The scheduling configuration, the operators and the stores' heartbeat streams.
 pub struct Scheduling {
     config: RwLock<Arc<ScheduleConfig>>,
-    /// The operators.
+    /// The operator controller.
     pub controller: Mutex<Controller>,
     streams: Mutex<HashMap<StoreId, mpsc::Sender<RegionHeartbeatResponse>>>,
     groups: Mutex<HashMap<String, Group>>,
@@ -53,7 +53,7 @@ pub struct Scheduling {
 }
 
 impl Scheduling {
-    /// With the settings that are stored, or `initial` ones.
+    /// Loads the stored configuration, or uses `initial` if there is none.
     pub fn open(store: &Replicated, initial: ScheduleConfig) -> Self {
         let stored = store.system_get(CONFIG_KEY).and_then(|json| serde_json::from_slice(&json).ok());
         Scheduling {
@@ -66,17 +66,17 @@ impl Scheduling {
         }
     }
 
-    /// The settings.
+    /// Returns the current configuration.
     pub fn config(&self) -> Arc<ScheduleConfig> {
         self.config.read().clone()
     }
 
-    /// Looks at the cluster without waiting for the next time.
+    /// Triggers a scheduling round immediately.
     pub fn wake(&self) {
         self.wake.notify_one();
     }
 
-    /// Sends each answer to the store that must act on it.
+    /// Sends each response to the store of its target peer.
     fn dispatch(&self, answers: Vec<RegionHeartbeatResponse>, service: &PdService) {
         let mut streams = self.streams.lock();
         for mut answer in answers {
@@ -92,7 +92,11 @@ impl Scheduling {
 }
 
 impl Leading {
-    /// Changes a setting and keeps it.
+    /// Validates, persists and applies a new scheduling configuration.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Error::Invalid` if the configuration is invalid. Also fails if it cannot be replicated.
     pub async fn set_config(&self, changed: ScheduleConfig) -> Result<()> {
         changed.validate().map_err(Error::Invalid)?;
         let json = serde_json::to_vec(&changed).map_err(|e| Error::Invalid(e.to_string()))?;
@@ -102,7 +106,7 @@ impl Leading {
         Ok(())
     }
 
-    /// Runs a function over the cluster as schedulers see it.
+    /// Calls `f` with the schedulers' view of the cluster.
     pub fn with_view<T>(&self, now_ms: u64, look: impl FnOnce(&mut ClusterView<'_>, &View) -> T) -> T {
         let view = self.cluster.view();
         let influence = self.scheduling.controller.lock().influence(&view.regions);
@@ -111,7 +115,7 @@ impl Leading {
         look(&mut cluster, &view)
     }
 
-    /// What the schedulers propose now.
+    /// Runs the schedulers and returns their proposals.
     fn propose(&self, now_ms: u64) -> Vec<Proposal> {
         let seed = self.scheduling.seed.fetch_add(patrol::REGIONS_MAX as u64, Ordering::Relaxed);
         self.with_view(now_ms, |cluster, _| {
@@ -119,7 +123,12 @@ impl Leading {
         })
     }
 
-    /// Turns a proposal into operators.
+    /// Creates the operators for a proposal.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Error::Invalid` if the region is unknown, the goal is unreachable or already met, or a
+    /// conflicting operator is running. Also fails if ids cannot be allocated.
     pub async fn start(&self, proposal: &Proposal, reason: &str, now_ms: u64) -> Result<()> {
         let region = self.cluster.view().regions.by_id(proposal.region_id).cloned();
         let region =
@@ -136,7 +145,11 @@ impl Leading {
         self.add_operator(operator)
     }
 
-    /// Adds an operator, within the limits of the stores.
+    /// Adds an operator to the controller.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Error::Invalid` if it has no steps or a conflicting operator is running.
     pub fn add_operator(&self, operator: Operator) -> Result<()> {
         self.scheduling.controller.lock().add(operator).map_err(Error::Invalid)
     }
@@ -152,7 +165,7 @@ impl Leading {
         let view = self.cluster.view();
         let target = view.regions.by_id(target).cloned();
         drop(view);
-        let target = target.ok_or_else(|| Error::Invalid("the neighbour is gone".into()))?;
+        let target = target.ok_or_else(|| Error::Invalid("the target region does not exist".into()))?;
         let neighbours = source.meta.end_key == target.meta.start_key && !source.meta.end_key.is_empty()
             || target.meta.end_key == source.meta.start_key && !target.meta.end_key.is_empty();
         let stores = |region: &RegionInfo| -> BTreeSet<StoreId> {
@@ -173,7 +186,12 @@ impl Leading {
         added.map_err(Error::Invalid)
     }
 
-    /// Spreads a region within its group.
+    /// Scatters a region within its group.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Error::Invalid` if the region is unknown or cannot be moved now. Also fails if ids cannot be
+    /// allocated.
     pub async fn scatter(&self, region_id: RegionId, group: &str, now_ms: u64) -> Result<()> {
         let region = self.cluster.view().regions.by_id(region_id).cloned();
         let region = region.ok_or_else(|| Error::Invalid(format!("there is no region {region_id}")))?;
@@ -187,7 +205,7 @@ impl Leading {
         let busy = || Error::Invalid(format!("region {region_id} cannot be moved now"));
         let proposal = proposal.ok_or_else(busy)?;
         match self.start(&proposal, proposal.reason, now_ms).await {
-            Err(Error::Invalid(text)) if text.contains("as it shall be") => Ok(()),
+            Err(Error::Invalid(text)) if text.contains("already in the requested state") => Ok(()),
             result => {
                 self.scheduling.wake();
                 result
@@ -195,7 +213,7 @@ impl Leading {
         }
     }
 
-    /// Stores that are being decommissioned and hold nothing any more are gone for good.
+    /// Marks offline stores that no longer hold any peer as tombstones.
     async fn bury_empty_stores(&self, now_ms: u64) -> Result<()> {
         let empty: Vec<StoreId> = self.with_view(now_ms, |cluster, view| {
             let leaving = cluster.stores.values().filter(|store| store.health == Health::Offline);
@@ -210,7 +228,7 @@ impl Leading {
             if let Err(text) = self.cluster.set_store_state(id, StoreState::Tombstone, now_ms).await? {
                 tracing::warn!(store = %id, "{text}");
             } else {
-                tracing::info!(store = %id, "the store is empty and gone for good");
+                tracing::info!(store = %id, "the store is empty and is now a tombstone");
             }
         }
         Ok(())
@@ -227,7 +245,7 @@ async fn new_ids(ids: &IdAllocator, count: u64) -> Result<std::ops::RangeInclusi
 }
 
 impl PdService {
-    /// The settings of a cluster that has none stored.
+    /// Returns the scheduling configuration to use if none is stored.
     pub(super) fn initial_schedule_config(&self) -> ScheduleConfig {
         ScheduleConfig {
             max_replicas: self.config.replicas_max,
@@ -236,7 +254,7 @@ impl PdService {
         }
     }
 
-    /// Schedules while this member leads; runs until dropped.
+    /// Runs scheduling rounds while this member is the leader. Runs until dropped.
     pub(super) async fn run_schedulers(self: Arc<Self>, leading: Arc<Leading>) {
         loop {
             tokio::select! {
@@ -261,24 +279,24 @@ impl PdService {
             let begin = std::time::Instant::now();
             for proposal in leading.propose(now_ms) {
                 if let Err(error) = leading.start(&proposal, proposal.reason, now_ms).await {
-                    tracing::debug!(%proposal, %error, "a proposal was not taken up");
+                    tracing::debug!(%proposal, %error, "proposal rejected");
                 }
             }
             self.metrics.schedule_seconds.observe(begin.elapsed().as_secs_f64());
             if let Err(error) = leading.bury_empty_stores(now_ms).await {
-                tracing::warn!(%error, "an empty store was not buried");
+                tracing::warn!(%error, "failed to mark an empty store as a tombstone");
             }
         }
         let answers = {
-            // The view before the controller, as everywhere.
+            // Lock order: cluster metadata first, then the controller.
             let view = leading.cluster.view();
             leading.scheduling.controller.lock().tick(&view.regions, now_ms)
         };
         leading.scheduling.dispatch(answers, self);
     }
 
-    /// Takes the heartbeats of one store's regions and answers what their leaders shall do, also without being asked. Ends when
-    /// this member does not lead any more.
+    /// Serves one store's region heartbeat stream, including commands pushed without a preceding heartbeat.
+    /// Ends when this member loses leadership.
     pub fn region_heartbeats(
         self: Arc<Self>,
         requests: impl Stream<Item = std::result::Result<RegionHeartbeatRequest, Status>> + Send + 'static,

@@ -1,6 +1,6 @@
-//! The placement driver's service: one function per RPC, for gRPC and for callers in the same process.
+//! The PD service: one method per RPC, shared by gRPC and in-process callers.
 //!
-//! Look-ups of regions are in `regions`, the etcd service is in `etcd_api`.
+//! Region RPCs are in `regions`, and the etcd service is in `etcd_api`.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -37,32 +37,37 @@ use crate::tso::{Clock, Tso};
 
 /// The keyspace that always exists.
 const DEFAULT_KEYSPACE: &str = "DEFAULT";
-/// Stands for "no keyspace" in scopes.
+/// Keyspace id that means "no keyspace" in a scope.
 const NULL_KEYSPACE_ID: u32 = 0xFFFF_FFFF;
 
-/// Everything the placement driver answers.
+/// Implements all of PD's RPCs.
 pub struct PdService {
     pub(super) config: Config,
     pub(super) members: Members,
-    /// Unbound: for reads, and to begin a term.
+    /// The store handle without a term binding, for reads and for starting a term.
     pub(super) store: Arc<Replicated>,
     pub(super) tso: Arc<Tso>,
-    /// While this member leads.
+    /// Set while this member is the leader.
     pub(super) leading: RwLock<Option<Arc<Leading>>>,
-    /// What the other members said of themselves, by name.
+    /// Latest introductions of the other members, by name.
     pub(super) introductions: Mutex<HashMap<String, Introduction>>,
-    /// There is a new one among them.
+    /// Notified when an introduction is added or changed.
     pub(super) introduced: Notify,
-    /// 0 until it is known.
+    /// Cached cluster id, or 0 until it is known.
     pub(super) cluster_id: AtomicU64,
-    /// To the other members' client ports.
+    /// Connections to the other members' client ports.
     pub(super) channels: super::forward::Channels,
     pub(super) metrics: Metrics,
     pub(super) clock: Arc<dyn Clock>,
 }
 
 impl PdService {
-    /// `count` timestamps: the largest of them. Costs no I/O nearly always.
+    /// Allocates `count` timestamps and returns the largest. This rarely needs I/O.
+    ///
+    /// # Errors
+    ///
+    /// Fails if this member is not the leader, `count` is out of range or the timestamp window cannot be
+    /// extended.
     pub async fn timestamps(&self, count: u32) -> PdResult<Timestamp> {
         let begun = std::time::Instant::now();
         let result = match self.try_timestamps(count) {
@@ -80,7 +85,8 @@ impl PdService {
         result
     }
 
-    /// The same without waiting, if that is possible: nearly always.
+    /// Allocates timestamps without waiting. Returns `None` in the rare cases that need the slow path or
+    /// fail.
     #[must_use]
     pub fn try_timestamps(&self, count: u32) -> Option<Timestamp> {
         let ts = self.tso.try_allocate(count).ok()?.ok()?;
@@ -89,13 +95,13 @@ impl PdService {
         Some(ts)
     }
 
-    /// The configuration it runs with.
+    /// Returns the server configuration.
     #[must_use]
     pub fn config(&self) -> &Config {
         &self.config
     }
 
-    /// What only the leader has; refused with the words that clients know while this member does not lead.
+    /// Returns the leader state, or the "not leader" status that clients recognize.
     pub(super) fn leading(&self) -> Result<Arc<Leading>, Status> {
         let leading = self.leading.read().clone().filter(|leading| leading.is_valid());
         leading.ok_or_else(|| crate::error::Error::NotLeader.into())
@@ -105,25 +111,29 @@ impl PdService {
         std::time::Duration::from_millis(self.config.watch_progress_interval_ms)
     }
 
-    /// The cluster map.
+    /// Returns the cluster metadata.
+    ///
+    /// # Errors
+    ///
+    /// Fails if this member is not the leader.
     pub fn cluster(&self) -> Result<Arc<Cluster>, Status> {
         Ok(self.leading()?.cluster.clone())
     }
 
-    /// What the replicated state knows of a member.
+    /// Returns the replicated record of a member.
     pub(super) fn member_record(&self, name: &str) -> Option<MemberRecord> {
         let record = self.store.system_get(&[RECORD_PREFIX, name.as_bytes()].concat())?;
         MemberRecord::decode(record).ok()
     }
 
-    /// All members, by name.
+    /// Returns all members, sorted by name.
     #[must_use]
     pub fn all_members(&self) -> Vec<Member> {
         let each = self.members.all().iter().map(|member| self.describe(member));
         each.collect()
     }
 
-    /// The member that leads, if it is known.
+    /// Returns the leader, if it is known.
     #[must_use]
     pub fn leader_member(&self) -> Option<Member> {
         let leader = self.members.by_raft_id(self.store.role().leader)?;
@@ -145,7 +155,7 @@ impl PdService {
         }
     }
 
-    /// This member.
+    /// Returns this member.
     #[must_use]
     pub fn member(&self) -> Member {
         Member {
@@ -159,7 +169,8 @@ impl PdService {
         }
     }
 
-    /// Of the cluster's id and the member's name, so that it is the same after a restart.
+    /// Returns this member's id, derived from the cluster id and its name so that it is stable across
+    /// restarts.
     pub(super) fn member_id(&self) -> u64 {
         self.member_id_of(&self.config.name)
     }
@@ -169,7 +180,11 @@ impl PdService {
         ((self.cluster_id() << 32) ^ u64::from(hash)).max(1) & (u64::MAX >> 1)
     }
 
-    /// One answer of the timestamp stream.
+    /// Handles one request of the TSO stream.
+    ///
+    /// # Errors
+    ///
+    /// Fails if this member is not the leader, or the cluster id, count or `dc_location` is invalid.
     pub async fn tso(&self, request: TsoRequest) -> Result<TsoResponse, Status> {
         self.check_cluster(request.header.as_ref())?;
         if !matches!(request.dc_location.as_str(), "" | "global") {
@@ -184,7 +199,11 @@ impl PdService {
         Ok(TsoResponse { header: self.ok(), count: request.count, timestamp: Some(timestamp) })
     }
 
-    /// The members; asked first, so the request's cluster id does not matter.
+    /// Returns the members. Clients call this first, so the request's cluster id is not checked.
+    ///
+    /// # Errors
+    ///
+    /// Never fails; the `Result` matches the gRPC handler signature.
     pub async fn get_members(&self, _request: GetMembersRequest) -> Result<GetMembersResponse, Status> {
         let leader = self.leader_member();
         Ok(GetMembersResponse {
@@ -197,7 +216,11 @@ impl PdService {
         })
     }
 
-    /// How timestamps are served: by the placement driver itself.
+    /// Reports the service mode: PD itself serves timestamps.
+    ///
+    /// # Errors
+    ///
+    /// Never fails; the `Result` matches the gRPC handler signature.
     pub async fn get_cluster_info(
         &self,
         _request: GetClusterInfoRequest,
@@ -209,7 +232,11 @@ impl PdService {
         })
     }
 
-    /// Offers the first store and region.
+    /// Bootstraps the cluster with its first store and region.
+    ///
+    /// # Errors
+    ///
+    /// Fails if this member is not the leader, the cluster id does not match or replication fails.
     pub async fn bootstrap(&self, request: BootstrapRequest) -> Result<BootstrapResponse, Status> {
         let leading = self.check(request.header.as_ref())?;
         let (Some(store), Some(region)) = (request.store, request.region) else {
@@ -238,7 +265,11 @@ impl PdService {
         }
     }
 
-    /// Whether there is a first store and region.
+    /// Returns whether the cluster is bootstrapped.
+    ///
+    /// # Errors
+    ///
+    /// Fails if this member is not the leader or the cluster id does not match.
     pub async fn is_bootstrapped(
         &self,
         request: IsBootstrappedRequest,
@@ -247,7 +278,11 @@ impl PdService {
         Ok(IsBootstrappedResponse { header: self.ok(), bootstrapped: leading.cluster.view().bootstrapped })
     }
 
-    /// New ids; the answer holds the largest.
+    /// Allocates consecutive ids and returns the largest.
+    ///
+    /// # Errors
+    ///
+    /// Fails if this member is not the leader, the cluster id or count is invalid, or replication fails.
     pub async fn alloc_id(&self, request: AllocIdRequest) -> Result<AllocIdResponse, Status> {
         let leading = self.check(request.header.as_ref())?;
         let count = request.count.max(1);
@@ -255,7 +290,11 @@ impl PdService {
         Ok(AllocIdResponse { header: self.ok(), id, count })
     }
 
-    /// A store by its id.
+    /// Returns the store with the given id.
+    ///
+    /// # Errors
+    ///
+    /// Fails if this member is not the leader or the cluster id does not match.
     pub async fn get_store(&self, request: GetStoreRequest) -> Result<GetStoreResponse, Status> {
         let leading = self.check(request.header.as_ref())?;
         let view = leading.cluster.view();
@@ -274,6 +313,10 @@ impl PdService {
     }
 
     /// Registers or updates a store.
+    ///
+    /// # Errors
+    ///
+    /// Fails if this member is not the leader, the cluster id does not match or replication fails.
     pub async fn put_store(&self, request: PutStoreRequest) -> Result<PutStoreResponse, Status> {
         let leading = self.check(request.header.as_ref())?;
         let Some(store) = request.store else {
@@ -290,7 +333,11 @@ impl PdService {
         Ok(PutStoreResponse { header: result.map_or_else(|refused| self.refusal(refused), |()| self.ok()) })
     }
 
-    /// All stores.
+    /// Returns all stores.
+    ///
+    /// # Errors
+    ///
+    /// Fails if this member is not the leader or the cluster id does not match.
     pub async fn get_all_stores(&self, request: GetAllStoresRequest) -> Result<GetAllStoresResponse, Status> {
         let leading = self.check(request.header.as_ref())?;
         let view = leading.cluster.view();
@@ -304,7 +351,11 @@ impl PdService {
         Ok(GetAllStoresResponse { header: self.ok(), stores })
     }
 
-    /// Takes what a store tells of itself.
+    /// Handles a store heartbeat.
+    ///
+    /// # Errors
+    ///
+    /// Fails if this member is not the leader, the cluster id does not match or replication fails.
     pub async fn store_heartbeat(
         &self,
         request: StoreHeartbeatRequest,
@@ -319,7 +370,7 @@ impl PdService {
             return Ok(StoreHeartbeatResponse { header });
         };
         if let Ok(_releasing) = leading.releasing.try_lock() {
-            // Members have come or gone.
+            // Members may have been upgraded or replaced.
             self.raise_release(&leading).await?;
         }
         let store_id = stats.store_id();
@@ -334,7 +385,12 @@ impl PdService {
         Ok(StoreHeartbeatResponse { header })
     }
 
-    /// TiKV asks at its start. Clusters are not restored from images of disks here.
+    /// Always reports `false`, because restoring from disk snapshots is not supported. TiKV calls this at
+    /// startup.
+    ///
+    /// # Errors
+    ///
+    /// Fails if this member is not the leader or the cluster id does not match.
     pub async fn is_snapshot_recovering(
         &self,
         request: pdpb::IsSnapshotRecoveringRequest,
@@ -343,7 +399,11 @@ impl PdService {
         Ok(pdpb::IsSnapshotRecoveringResponse { header: self.ok(), marked: false })
     }
 
-    /// TiKV tells it every second. Nothing here needs it: stale reads ask the stores.
+    /// Accepts and ignores the report, which TiKV sends every second. Stale reads query the stores directly.
+    ///
+    /// # Errors
+    ///
+    /// Fails if this member is not the leader or the cluster id does not match.
     pub async fn report_min_resolved_ts(
         &self,
         request: pdpb::ReportMinResolvedTsRequest,
@@ -352,7 +412,11 @@ impl PdService {
         Ok(pdpb::ReportMinResolvedTsResponse { header: self.ok() })
     }
 
-    /// The GC safe point.
+    /// Returns the GC safe point.
+    ///
+    /// # Errors
+    ///
+    /// Fails if this member is not the leader or the cluster id does not match.
     pub async fn get_gc_safe_point(
         &self,
         request: GetGcSafePointRequest,
@@ -361,7 +425,11 @@ impl PdService {
         Ok(GetGcSafePointResponse { header: self.ok(), safe_point: leading.safe_points.gc() })
     }
 
-    /// Raises the GC safe point; it never goes back.
+    /// Advances the GC safe point, which never decreases.
+    ///
+    /// # Errors
+    ///
+    /// Fails if this member is not the leader, the cluster id does not match or replication fails.
     pub async fn update_gc_safe_point(
         &self,
         request: UpdateGcSafePointRequest,
@@ -372,7 +440,11 @@ impl PdService {
         Ok(UpdateGcSafePointResponse { header: self.ok(), new_safe_point })
     }
 
-    /// A service holds garbage collection back for a time.
+    /// Registers, renews or removes a service safe point.
+    ///
+    /// # Errors
+    ///
+    /// Fails if this member is not the leader, the cluster id does not match or replication fails.
     pub async fn update_service_gc_safe_point(
         &self,
         request: UpdateServiceGcSafePointRequest,
@@ -390,7 +462,11 @@ impl PdService {
         })
     }
 
-    /// Both safe points.
+    /// Returns the GC and transaction safe points.
+    ///
+    /// # Errors
+    ///
+    /// Fails if this member is not the leader or the cluster id does not match.
     pub async fn get_gc_state(&self, request: GetGcStateRequest) -> Result<GetGcStateResponse, Status> {
         let leading = self.check(request.header.as_ref())?;
         let scope = request.keyspace_scope.unwrap_or_else(null_keyspace);
@@ -403,7 +479,11 @@ impl PdService {
         Ok(GetGcStateResponse { header: self.ok(), gc_state: Some(gc_state) })
     }
 
-    /// Raises the transaction safe point as far as nobody holds it back.
+    /// Advances the transaction safe point as far as the service safe points allow.
+    ///
+    /// # Errors
+    ///
+    /// Fails if this member is not the leader, the cluster id does not match or replication fails.
     pub async fn advance_txn_safe_point(
         &self,
         request: AdvanceTxnSafePointRequest,
@@ -425,7 +505,11 @@ impl PdService {
         }
     }
 
-    /// A keyspace by its name.
+    /// Returns the keyspace with the given name.
+    ///
+    /// # Errors
+    ///
+    /// Fails if this member is not the leader or the cluster id does not match.
     pub async fn load_keyspace(&self, request: LoadKeyspaceRequest) -> Result<LoadKeyspaceResponse, Status> {
         self.check(request.header.as_ref())?;
         if request.name != DEFAULT_KEYSPACE {

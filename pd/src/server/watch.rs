@@ -1,4 +1,4 @@
-//! Watches of the etcd service: one stream carries many of them.
+//! The etcd Watch service. One stream multiplexes many watches.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,9 +15,9 @@ use tonic::Status;
 use super::PdService;
 use crate::replicated::Role;
 
-/// Watches on one stream.
+/// Maximum number of watches per stream.
 const WATCHES_MAX: usize = 4096;
-/// Events in one answer, unless a revision has more.
+/// Maximum number of events per response, unless a single revision has more.
 const EVENTS_MAX: usize = 1024;
 
 struct Watcher {
@@ -29,7 +29,7 @@ struct Watcher {
     next_revision: i64,
     progress_notify: bool,
     fragment: bool,
-    /// Nothing was told since the last time progress was told.
+    /// Whether no event has been sent since the last progress tick.
     quiet: bool,
 }
 
@@ -111,7 +111,7 @@ impl Watches {
         WatchResponse { created: true, ..self.response(id) }
     }
 
-    /// Tells watches that asked for it, and were told nothing else meanwhile, how far they are.
+    /// Builds progress notifications for the idle watches that requested them.
     fn progress(&mut self) -> Vec<WatchResponse> {
         let mut responses = Vec::new();
         let revision = self.service.store.read().revision();
@@ -125,7 +125,7 @@ impl Watches {
         responses
     }
 
-    /// What happened since each watch was told last.
+    /// Collects the new events of each watch.
     fn poll(&mut self) -> Vec<WatchResponse> {
         let mut responses = Vec::new();
         let mut compacted = Vec::new();
@@ -173,7 +173,7 @@ impl Watches {
     }
 }
 
-/// Parts of bounded length. Only a client that puts fragments together gets a revision in several parts.
+/// Splits events into bounded batches. A revision spans batches only if the client reassembles fragments.
 fn cut(events: Vec<Event>, anywhere: bool) -> Vec<Vec<Event>> {
     let revision = |event: &Event| event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
     let mut parts: Vec<Vec<Event>> = Vec::new();
@@ -189,12 +189,12 @@ fn cut(events: Vec<Event>, anywhere: bool) -> Vec<Vec<Event>> {
     parts
 }
 
-/// Until this member does not lead in `term` any more.
+/// Waits until this member is no longer the leader in `term`.
 pub(super) async fn until_over(roles: &mut tokio::sync::watch::Receiver<Role>, term: u64) {
     drop(roles.wait_for(|role| !role.leading || role.term != term).await);
 }
 
-/// Answers a stream of watch requests until the client ends it.
+/// Serves a stream of watch requests until the client closes it or leadership is lost.
 pub fn run(
     service: Arc<PdService>,
     requests: impl Stream<Item = Result<WatchRequest, Status>> + Send + 'static,
@@ -222,7 +222,7 @@ pub fn run(
                         responses.extend(watches.poll());
                         responses
                     }
-                    Some(Err(_)) | None => break, // the client is gone
+                    Some(Err(_)) | None => break, // The client disconnected.
                 },
                 () = until_over(&mut roles, term) => {
                     yield Err(crate::error::Error::NotLeader.into());

@@ -1,6 +1,6 @@
-//! The etcd service as etcd's own tool sees it, against three members of which any may be asked.
+//! Tests the etcd service with `etcdctl` against any member of a three-member group.
 //!
-//! Needs `etcdctl` (Debian: etcd-client); says so and passes when it is missing.
+//! The tests print a notice and pass if `etcdctl` (Debian package etcd-client) is not installed.
 
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
@@ -46,7 +46,7 @@ impl Group {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
-        tokio::time::timeout(Duration::from_secs(90), led).await.expect("a member leads");
+        tokio::time::timeout(Duration::from_secs(90), led).await.expect("a leader is elected");
         Group { servers, endpoints, _dir: dir }
     }
 
@@ -65,14 +65,14 @@ impl Group {
         tokio::task::spawn_blocking(move || command.output().unwrap()).await.unwrap()
     }
 
-    /// What a command that succeeds prints.
+    /// Runs a command that must succeed and returns its stdout.
     async fn ok(&self, args: &[&str]) -> String {
         let output = self.run(args).await;
         assert!(output.status.success(), "{args:?}: {output:?}");
         String::from_utf8(output.stdout).unwrap()
     }
 
-    /// What a command that fails says.
+    /// Runs a command that must fail and returns its stderr.
     async fn refused(&self, args: &[&str]) -> String {
         let output = self.run(args).await;
         assert!(!output.status.success(), "{args:?}: {output:?}");
@@ -106,7 +106,7 @@ async fn keys_and_older_revisions() {
         return;
     }
     let group = Group::start(3).await;
-    // Every member is asked: those that do not lead send requests on.
+    // Send a request to every member; followers forward it to the leader.
     for (i, endpoint) in group.endpoints.iter().enumerate() {
         let (key, value) = (format!("key{i}"), format!("v{i}"));
         let put = group.run_at(std::slice::from_ref(endpoint), &["put", &key, &value]).await;
@@ -155,7 +155,7 @@ async fn transactions_watches_and_leases() {
     let output = String::from_utf8(output.await.unwrap().stdout).unwrap();
     assert!(output.contains("SUCCESS") && output.contains("a\n2"), "{output}");
 
-    // A watch from the past through each member gets all of it, in order.
+    // A watch from a past revision receives all events in order, through every member.
     let start = revision(&group.ok(&["get", "a", "-w", "json"]).await) - 1;
     for endpoint in &group.endpoints {
         let at = format!("--rev={start}");
@@ -170,7 +170,7 @@ async fn transactions_watches_and_leases() {
             child.wait().unwrap();
             seen
         });
-        let seen = tokio::time::timeout(Duration::from_secs(90), seen).await.expect("events come").unwrap();
+        let seen = tokio::time::timeout(Duration::from_secs(90), seen).await.expect("events arrive").unwrap();
         assert_eq!(seen, ["PUT", "a", "1", "PUT", "a", "2"]);
     }
 
@@ -184,7 +184,7 @@ async fn transactions_watches_and_leases() {
     assert_eq!(group.ok(&["get", "held"]).await, "");
     let unknown = group.refused(&["put", "--lease", &lease, "held", "x"]).await;
     assert!(unknown.contains("lease not found"), "{unknown}");
-    // What clients build from these: a lock.
+    // Clients build distributed locks from these primitives.
     assert!(group.ok(&["lock", "mutex", "echo", "held"]).await.contains("held"));
     group.shutdown().await;
 }
@@ -214,7 +214,7 @@ async fn members_and_their_status() {
     let leader = each[0]["Status"]["leader"].as_u64().unwrap();
     assert!(each.len() == 3 && each.iter().all(|s| s["Status"]["leader"].as_u64() == Some(leader)));
 
-    // The lead moves where it is told to.
+    // Leadership moves to the requested member.
     let led = each.iter().position(|s| s["Status"]["header"]["member_id"].as_u64() == Some(leader)).unwrap();
     let other = each.iter().find(|s| s["Status"]["header"]["member_id"].as_u64() != Some(leader)).unwrap();
     let other = format!("{:x}", other["Status"]["header"]["member_id"].as_u64().unwrap());

@@ -1,14 +1,16 @@
-//! What each checker and scheduler proposes for small clusters: `golden/<scheduler>.txt`.
+//! Golden tests of each checker's and scheduler's proposals for small clusters, in `golden/<scheduler>.txt`.
 //!
-//! A case is a comment, stores and regions, `----`, and what is proposed. `UPDATE_GOLDENFILES=1` writes anew what follows the line.
+//! A case consists of a comment, stores and regions, `----`, and the expected proposals.
+//! `UPDATE_GOLDENFILES=1` regenerates the expected output.
 //!
 //! ```text
 //! set max-replicas 5
 //! store 1 zone=a host=h1 [silent 40] [offline] [full]
 //! region 1 a..m 1L 2 3l 4^ 5v [down 3] [pending 2] [size 64] [written 1000] [read 1000] [young]
 //! ```
-//! A peer is its store: `L` leads, `l` is a learner, `^` and `v` are voters that come and go in a joint state. Sizes are in MiB, flows in
-//! KiB per second, times in seconds.
+//!
+//! A peer is written as its store id. `L` marks the leader, `l` a learner, and `^` and `v` incoming and
+//! demoting voters in a joint state. Sizes are in MiB, rates in KiB per second and times in seconds.
 
 use std::path::Path;
 
@@ -32,7 +34,7 @@ struct Case {
     regions: RegionTree,
 }
 
-/// `[name value]` among the words of a line.
+/// Parses the `[name value]` options of a line.
 fn options(line: &str) -> Vec<(&str, &str)> {
     let parts = line.split('[').skip(1).filter_map(|part| part.split(']').next());
     parts.map(|part| part.split_once(' ').unwrap_or((part, ""))).collect()

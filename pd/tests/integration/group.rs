@@ -1,4 +1,4 @@
-//! Several members in one process, joined by a network that loses messages as the tests want.
+//! Tests of PD's Raft group, with several members in one process and a network that can drop messages.
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::PathBuf;
@@ -100,15 +100,15 @@ impl Group {
         self.network.lock().filters.clear();
     }
 
-    /// No message reaches the member and none leaves it.
+    /// Drops all messages to and from a member.
     fn isolate(&self, id: u64) {
         self.add_filter(move |message| message.from != id && message.to != id);
     }
 
-    /// A member that leads and holds the lease, other than `not`.
+    /// Waits for a leader other than `excluded` that holds the lease, and returns its id.
     async fn leader_but(&self, not: u64) -> u64 {
         let mut found = 0;
-        wait_until("a member leads", || {
+        wait_until("a leader is elected", || {
             let leads = |(id, m): &(&u64, &Member)| {
                 let role = m.group.role();
                 **id != not && role.leading && m.group.holds_lease(role.term)
@@ -145,7 +145,7 @@ async fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(90), waited).await.unwrap_or_else(|_| panic!("never: {what}"));
+    tokio::time::timeout(Duration::from_secs(90), waited).await.unwrap_or_else(|_| panic!("timed out waiting until {what}"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -179,10 +179,10 @@ async fn a_leader_without_a_quorum_loses_the_lease_before_another_leads() {
         assert!(ts > last, "round {round}: {ts} after {last}");
         last = ts;
         group.isolate(isolated);
-        // While no other member leads, it may still answer; afterwards it must not.
+        // The old leader may keep serving until a new one is elected, but not afterwards.
         let next = group.leader_but(isolated).await;
         assert!(!old.group.holds_lease(term), "two members hold the lease");
-        assert!(old.tso.allocate(1).await.is_err(), "the old leader still gives out timestamps");
+        assert!(old.tso.allocate(1).await.is_err(), "the old leader still allocates timestamps");
         let new = &group.members[&next];
         new.tso.begin(new.group.role().term).await.unwrap();
         for _ in 0..100 {
@@ -213,7 +213,7 @@ async fn a_member_that_was_away_gets_a_snapshot() {
     wait_until("the member caught up", || group.get(away, "k49") == group.get(leader, "k49")).await;
     let installed = &group.group_of(away).stats().snapshots_installed;
     assert!(installed.load(std::sync::atomic::Ordering::Relaxed) > 0, "it caught up by the log");
-    // What it took survives its restart, and it takes part again.
+    // The installed snapshot survives a restart, and the member counts toward the quorum again.
     group.stop_member(away);
     group.stop_member(1 + away % 3);
     group.start_member(away);
@@ -231,10 +231,10 @@ async fn a_leader_hands_over_at_once() {
     assert!(group.group_of(leader).transfer_leader(0, Duration::from_secs(5)).await);
     assert!(!group.group_of(leader).holds_lease(term));
     let next = group.leader().await;
-    assert_eq!(group.group_of(next).role().term, term + 1, "one election, without a time-out");
+    assert_eq!(group.group_of(next).role().term, term + 1, "one election, without a timeout");
 }
 
-/// A lossy network and members that stop and start: no acknowledged write is lost, and all members agree in the end.
+/// With message loss and member restarts, no acknowledged write is lost and all members converge.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn acknowledged_writes_survive_restarts_on_a_lossy_network() {
     let seed: u64 = std::env::var("SEED").ok().and_then(|s| s.parse().ok()).unwrap_or(7);

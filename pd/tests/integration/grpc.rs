@@ -1,4 +1,4 @@
-//! The placement driver over the wire: what TiKV and etcd clients rely on.
+//! Tests of PD's gRPC and HTTP behavior that TiKV and etcd clients rely on.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -27,7 +27,7 @@ struct Running {
     cluster_id: u64,
 }
 
-/// The machine's clock, some time later.
+/// The system clock plus an adjustable offset.
 #[derive(Default)]
 struct LaterClock(AtomicU64);
 
@@ -98,7 +98,7 @@ fn region(id: u64, start: &'static str, end: &'static str, version: u64) -> Regi
 }
 
 fn error_type(header: &Option<pdpb::ResponseHeader>) -> ErrorType {
-    header.as_ref().expect("every answer has a header").error.as_ref().map_or(ErrorType::Ok, |e| e.r#type())
+    header.as_ref().expect("every response has a header").error.as_ref().map_or(ErrorType::Ok, |e| e.r#type())
 }
 
 #[tokio::test]
@@ -190,7 +190,7 @@ async fn splits_reach_clients_and_survive_a_restart() {
         };
         sender.send(heartbeat).await.unwrap();
     }
-    // The region that holds a keyspace's bounds and stays as it is gets asked to split there.
+    // A region that spans keyspace boundaries and stays unchanged is asked to split at them.
     let again = |region: &Region| RegionHeartbeatRequest {
         header: pd.header(),
         region: Some(region.clone()),
@@ -281,7 +281,7 @@ async fn etcd_service_keeps_revisions_over_restarts() {
     assert_eq!(second.prev_kv.unwrap().value, "1");
     kv.put(put("b", "3", 0)).await.unwrap();
 
-    // Election: create the key only if nobody has.
+    // Leader election: create the key only if it does not exist.
     let elect = |value: &'static str| TxnRequest {
         compare: vec![Compare {
             result: compare::CompareResult::Equal as i32,
@@ -328,7 +328,7 @@ async fn watches_see_changes_and_the_end_of_leases() {
     kv.put(put("k1", "v", lease.id)).await.unwrap();
     let event = answers.message().await.unwrap().unwrap().events.remove(0);
     assert_eq!(event.kv.unwrap().key, "k1");
-    // Nobody keeps the lease alive: its key goes.
+    // Without keep-alives, the lease expires and its key is deleted.
     let gone =
         tokio::time::timeout(Duration::from_secs(10), answers.message()).await.unwrap().unwrap().unwrap();
     assert_eq!(gone.events[0].r#type, 1);
@@ -360,7 +360,7 @@ async fn a_directory_belongs_to_one_process_and_damage_is_refused_by_name() {
     assert!(error.contains(log.file_name().unwrap().to_str().unwrap()), "{error}");
 }
 
-/// A store that leads every region and splits where it is told to.
+/// Spawns a fake store that leads every region and executes split commands.
 async fn obedient_store(pd: &Running) -> tokio::task::JoinHandle<()> {
     let (heartbeats, rx) = tokio::sync::mpsc::channel(16);
     let header = pd.header();
@@ -418,7 +418,7 @@ async fn regions_are_split_and_scattered_on_request() {
     let (b, d) = (pd.get_region("b").await.region.unwrap(), pd.get_region("dd").await.region.unwrap());
     assert_eq!((&b.start_key[..], &b.end_key[..], &d.start_key[..]), (&b"b"[..], &b"d"[..], &b"d"[..]));
     assert_eq!(done.regions_id, [b.id, d.id]);
-    // The region that was split says so.
+    // The split region reports its finished operator.
     let asked = GetOperatorRequest { header: pd.header(), region_id: 2 };
     let operator = pd.pd().get_operator(asked).await.unwrap().into_inner();
     assert_eq!((operator.status(), &operator.kind[..]), (OperatorStatus::Success, &b"split"[..]));
@@ -446,7 +446,7 @@ async fn regions_are_split_and_scattered_on_request() {
     let done = pd.pd().scatter_region(scatter(vec![4711])).await.unwrap().into_inner();
     assert_eq!((error_type(&done.header), done.finished_percentage), (ErrorType::Unknown, 0));
 
-    // What the metrics say of all this.
+    // The metrics reflect these operations.
     pd.server.service().timestamps(3).await.unwrap();
     let metrics = pd.http("/metrics").await;
     for line in [

@@ -1,5 +1,5 @@
-//! A simulated cluster under the real schedulers: stores that carry out operators, join, leave and die. Time is a number, and
-//! everything follows from the seed.
+//! Deterministic simulation of the real schedulers, with stores that execute operators, join, leave and
+//! crash. Time is simulated, and a seed determines every choice.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,9 +23,9 @@ struct Cluster {
     stores: Stores,
     dead: BTreeSet<u64>,
     regions: BTreeMap<u64, RegionInfo>,
-    /// Peers that are catching up, and until when.
+    /// Time at which each pending peer will have caught up, by peer id.
     catching_up: BTreeMap<u64, u64>,
-    /// What the placement driver knows.
+    /// PD's view of the regions.
     known: RegionTree,
     controller: Controller,
     config: ScheduleConfig,
@@ -98,7 +98,7 @@ impl Cluster {
         self.stores.put(meta, self.now_ms);
     }
 
-    /// One second: heartbeats, what the schedulers make of it, and what the stores do.
+    /// Simulates one second: heartbeats, scheduling and the execution of commands.
     fn tick(&mut self, seed: u64) {
         self.now_ms += TICK_MS;
         let ids: Vec<u64> = self.stores.iter().map(|store| store.meta.id).collect();
@@ -140,7 +140,7 @@ impl Cluster {
         region
     }
 
-    /// A region whose leader is dead elects another one, if a majority lives.
+    /// Elects a live voter as the leader of each region whose leader is dead.
     fn elect(&mut self) {
         for region in self.regions.values_mut() {
             let lives = |peer: &&Peer| !self.dead.contains(&peer.store_id);
@@ -169,7 +169,7 @@ impl Cluster {
         }
     }
 
-    /// What a region's leader does when it is told to.
+    /// Executes a PD command as the region's leader would.
     fn carry_out(&mut self, answer: &RegionHeartbeatResponse) {
         let Some(region) = self.regions.get_mut(&answer.region_id) else { return };
         if region.leader.is_none_or(|leader| self.dead.contains(&leader.store_id))
@@ -224,7 +224,7 @@ impl Cluster {
                     assert_ne!(region.leader.map(|leader| leader.id), Some(gone.id), "the leader is removed");
                     region.meta.peers.retain(|peer| peer.id != gone.id);
                 }
-                other => panic!("a change that makes no sense: {other:?}"),
+                other => panic!("invalid membership change: {other:?}"),
             }
         }
         let leader = region.leader.unwrap();
@@ -232,7 +232,7 @@ impl Cluster {
         region.since_ms = self.now_ms;
     }
 
-    /// No region ever has fewer replicas that caught up than it can have.
+    /// Asserts that scheduling never reduces a region's up-to-date voters below the target.
     fn check_safety(&self) {
         for region in self.regions.values() {
             let votes = |peer: &&Peer| peer.role() != PeerRole::Learner;
@@ -257,7 +257,7 @@ impl Cluster {
         self.regions.values().filter(|r| r.leader.is_some_and(|leader| leader.store_id == store)).count()
     }
 
-    /// Runs until nothing was to do for a while; returns the seconds it took.
+    /// Runs until scheduling has been idle for a while, and returns the simulated seconds elapsed.
     fn run_until_quiet(&mut self) -> u64 {
         let begin = self.now_ms;
         let mut quiet = 0;
@@ -273,7 +273,7 @@ impl Cluster {
                 return (self.now_ms - begin) / 1000;
             }
         }
-        panic!("the schedulers never come to rest: {:?}", self.controller.running().next());
+        panic!("the schedulers never converge: {:?}", self.controller.running().next());
     }
 
     fn assert_even(&self, stores: impl Iterator<Item = u64> + Clone) {
@@ -315,7 +315,7 @@ fn a_dead_store_is_replaced_where_another_one_is_left() {
     for seed in 0..100 {
         cluster.tick(seed);
     }
-    assert!(cluster.peers_on(2) > 0, "a short silence moves nothing");
+    assert!(cluster.peers_on(2) > 0, "a short outage moves no replicas");
     cluster.now_ms += 1_800_000;
     cluster.run_until_quiet();
     assert_eq!(cluster.peers_on(2), 0);
@@ -339,11 +339,11 @@ fn one_store_is_left_alone_and_more_stores_get_replicas() {
                 cluster.add_store(id, &[]);
             }
         }
-        // Of replicas that must come first, so that the safety check counts them.
+        // The safety check would count the missing replicas as lost, so skip it while they are added.
         let mut waited = 0;
         while cluster.regions.values().any(|r| r.meta.peers.len() < replicas) {
             waited += 1;
-            assert!(waited < 1_000, "replicas never come");
+            assert!(waited < 1_000, "replicas were never added");
             cluster.tick_unchecked(waited);
         }
         cluster.run_until_quiet_unchecked();
@@ -372,7 +372,7 @@ fn an_unfinished_change_of_members_is_finished() {
     let mut cluster = Cluster::new(4, 3, ScheduleConfig::default());
     let learner = cluster.peer(4, PeerRole::IncomingVoter);
     let region = cluster.regions.get_mut(&1).unwrap();
-    // As a placement driver that died left it: store 1 leads and loses its vote.
+    // State left by a crashed PD: store 1 is the leader and is being demoted.
     region.meta.peers[0].role = PeerRole::DemotingVoter as i32;
     region.meta.peers.push(learner);
     region.leader = Some(region.meta.peers[0]);
@@ -397,7 +397,7 @@ fn a_hot_region_leaves_the_hottest_store() {
         flow.written_bytes_per_s = 10 << 20;
         flow.hot_write_heartbeats = 10;
     }
-    // Leaders are even, so only the flow gives reason to move one.
+    // Leader counts are balanced, so only the write load can cause a move.
     for seed in 0..200 {
         cluster.tick(seed);
     }

@@ -1,4 +1,4 @@
-//! The command line.
+//! Command-line arguments.
 
 mod operate;
 
@@ -9,11 +9,11 @@ use rutile_proto::ids::{RegionId, StoreId};
 
 pub use self::operate::*;
 
-/// A MySQL-compatible distributed SQL database. Without a command: the playground.
+/// A MySQL-compatible distributed SQL database. Runs the playground if no command is given.
 #[derive(Debug, Parser)]
 #[command(name = "rutile", version, args_conflicts_with_subcommands = true)]
 pub struct Cli {
-    /// What to run; the playground when it is left out.
+    /// Command to run. Defaults to the playground.
     #[command(subcommand)]
     pub command: Option<Command>,
     /// Options of the playground.
@@ -21,50 +21,51 @@ pub struct Cli {
     pub playground: PlaygroundArgs,
 }
 
-/// The processes of a cluster, and the tool to look at it.
+/// The servers of a cluster and the tools that operate it.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// A whole database in one process: placement driver, stores and SQL server.
+    /// Run a complete database in one process: placement driver, stores and SQL server.
     Playground(PlaygroundArgs),
-    /// A placement driver.
+    /// Run a placement driver (PD).
     Pd(PdArgs),
-    /// A store.
+    /// Run a KV store.
     Kv(KvArgs),
-    /// A SQL server.
+    /// Run a SQL server.
     Sql(SqlArgs),
-    /// Looks at a running cluster.
+    /// Inspect and control a running cluster.
     Ctl(CtlArgs),
-    /// Brings dumps (mysqldump, mydumper) and CSV files into a server, or moves a running MySQL there.
+    /// Import dumps (mysqldump, mydumper) and CSV files, or migrate from a running MySQL server.
     Import(ImportArgs),
-    /// Backs databases up to a folder or a bucket, and verifies that.
+    /// Back up databases to a directory or bucket, or verify a backup.
     Backup(BackupArgs),
-    /// Brings databases back from a backup.
+    /// Restore databases from a backup.
     Restore(RestoreArgs),
-    /// Makes certificates.
+    /// Create TLS certificates.
     #[command(subcommand)]
     Cert(CertCommand),
-    /// Looks at clocks, disks, limits, versions and certificates of a cluster, and says what to do.
+    /// Check a cluster's clocks, disks, limits, versions and certificates, and suggest fixes.
     Doctor(ClusterArgs),
-    /// Lets a machine go on although most of the others are lost for good. What only those had is gone.
+    /// Recover a machine after most of the others are permanently lost. Data that only they held is lost.
     Recover(RecoverArgs),
 }
 
-/// What all processes understand.
+/// Options common to all servers.
 #[derive(Debug, Default, Clone, Args)]
 pub struct CommonArgs {
-    /// TOML file; flags win over it.
+    /// TOML configuration file. Flags override it.
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// Print the configuration with all defaults and end.
+    /// Print the configuration, including defaults, and exit.
     #[arg(long)]
     pub print_config: bool,
     /// error, warn, info, debug, trace, or a filter like info,rutile_kv=debug.
     #[arg(long, value_name = "LEVEL")]
     pub log_level: Option<String>,
-    /// This machine's certificates, from `rutile cert node`; else RUTILE_CERTS is taken.
+    /// Directory with this machine's certificates, from `rutile cert node`. Defaults to RUTILE_CERTS.
     #[arg(long, value_name = "DIR")]
     pub certs: Option<PathBuf>,
-    /// Listen beyond this machine without certificates: whoever reaches the ports can read and wipe everything.
+    /// Allow non-loopback addresses without certificates. Anyone who can reach the ports can read and delete
+    /// all data.
     #[arg(long, conflicts_with = "certs")]
     pub insecure: bool,
 }
@@ -72,34 +73,34 @@ pub struct CommonArgs {
 /// Options of the playground.
 #[derive(Debug, Default, Clone, Args)]
 pub struct PlaygroundArgs {
-    /// What all processes understand.
+    /// Options common to all servers.
     #[command(flatten)]
     pub common: CommonArgs,
-    /// Where the data is kept [default: ./rutile-data].
+    /// Data directory [default: ./rutile-data].
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
-    /// How many stores; replicas are the smaller of 3 and this [default: 1].
+    /// Number of stores. Regions have this many replicas, up to 3 [default: 1].
     #[arg(long, value_name = "N")]
     pub kv: Option<usize>,
     /// Address to listen on [default: 127.0.0.1].
     #[arg(long)]
     pub host: Option<String>,
-    /// MySQL protocol [default: 4000].
+    /// MySQL protocol port [default: 4000].
     #[arg(long, value_name = "PORT")]
     pub sql_port: Option<u16>,
-    /// Console and HTTP status [default: 10080].
+    /// Console and HTTP status port [default: 10080].
     #[arg(long, value_name = "PORT")]
     pub status_port: Option<u16>,
-    /// Placement driver, gRPC and HTTP [default: 2379].
+    /// Placement driver port, for gRPC and HTTP [default: 2379].
     #[arg(long, value_name = "PORT")]
     pub pd_port: Option<u16>,
-    /// First store, gRPC; store i listens on this + i [default: 20160].
+    /// gRPC port of the first store. Further stores use the following ports [default: 20160].
     #[arg(long, value_name = "PORT")]
     pub kv_port: Option<u16>,
-    /// Keep the data in a temporary directory that goes with the process.
+    /// Store the data in a temporary directory that is deleted on exit.
     #[arg(long)]
     pub ephemeral: bool,
-    /// Password for root where it has none yet; else RUTILE_ROOT_PASSWORD is taken.
+    /// File with the root password, used if root has none yet. Defaults to RUTILE_ROOT_PASSWORD.
     #[arg(long, value_name = "FILE")]
     pub root_password_file: Option<PathBuf>,
 }
@@ -107,28 +108,28 @@ pub struct PlaygroundArgs {
 /// Options of a placement driver.
 #[derive(Debug, Default, Clone, Args)]
 pub struct PdArgs {
-    /// What all processes understand.
+    /// Options common to all servers.
     #[command(flatten)]
     pub common: CommonArgs,
     /// This member's name.
     #[arg(long)]
     pub name: Option<String>,
-    /// Where the data is kept.
+    /// Data directory.
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
-    /// host:port for clients, gRPC and HTTP.
+    /// Listen address for clients (gRPC and HTTP).
     #[arg(long, value_name = "HOST:PORT")]
     pub client_addr: Option<String>,
-    /// host:port that clients are told, if it differs.
+    /// Address advertised to clients, if it differs from --client-addr.
     #[arg(long, value_name = "HOST:PORT")]
     pub advertise_client_addr: Option<String>,
-    /// host:port for the other members.
+    /// Listen address for the other members.
     #[arg(long, value_name = "HOST:PORT")]
     pub peer_addr: Option<String>,
-    /// name=http://host:port,… of all members.
+    /// All members, as `name=http://host:port,…`.
     #[arg(long, value_name = "MEMBERS")]
     pub initial_cluster: Option<String>,
-    /// On an empty directory: take the place of the member of this name, which is lost for good.
+    /// Replace the permanently lost member with this name. Requires an empty data directory.
     #[arg(long)]
     pub replace: bool,
 }
@@ -136,25 +137,25 @@ pub struct PdArgs {
 /// Options of a store.
 #[derive(Debug, Default, Clone, Args)]
 pub struct KvArgs {
-    /// What all processes understand.
+    /// Options common to all servers.
     #[command(flatten)]
     pub common: CommonArgs,
-    /// Where the data is kept.
+    /// Data directory.
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
-    /// host:port of the service.
+    /// Listen address for the gRPC service.
     #[arg(long, value_name = "HOST:PORT")]
     pub addr: Option<String>,
-    /// host:port that others are told, if it differs.
+    /// Address advertised to other processes, if it differs from --addr.
     #[arg(long, value_name = "HOST:PORT")]
     pub advertise_addr: Option<String>,
-    /// host:port of the HTTP status.
+    /// Listen address for HTTP status.
     #[arg(long, value_name = "HOST:PORT")]
     pub status_addr: Option<String>,
-    /// Placement drivers [default: 127.0.0.1:2379].
+    /// Placement driver endpoints [default: 127.0.0.1:2379].
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',')]
     pub pd: Vec<String>,
-    /// Where the store is, such as zone=z1,host=h1.
+    /// Location labels of the store, such as zone=z1,host=h1.
     #[arg(long, value_name = "KEY=VALUE,…", value_delimiter = ',')]
     pub labels: Vec<String>,
 }
@@ -162,24 +163,24 @@ pub struct KvArgs {
 /// Options of a SQL server.
 #[derive(Debug, Default, Clone, Args)]
 pub struct SqlArgs {
-    /// What all processes understand.
+    /// Options common to all servers.
     #[command(flatten)]
     pub common: CommonArgs,
-    /// host:port of the MySQL protocol.
+    /// Listen address for the MySQL protocol.
     #[arg(long, value_name = "HOST:PORT")]
     pub addr: Option<String>,
-    /// host:port of the HTTP status.
+    /// Listen address for the console and HTTP status.
     #[arg(long, value_name = "HOST:PORT")]
     pub status_addr: Option<String>,
-    /// Placement drivers [default: 127.0.0.1:2379].
+    /// Placement driver endpoints [default: 127.0.0.1:2379].
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',')]
     pub pd: Vec<String>,
-    /// Password for root where it has none yet; else RUTILE_ROOT_PASSWORD is taken.
+    /// File with the root password, used if root has none yet. Defaults to RUTILE_ROOT_PASSWORD.
     #[arg(long, value_name = "FILE")]
     pub root_password_file: Option<PathBuf>,
 }
 
-/// Databases whose dumps can be read.
+/// Supported dump formats.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Dialect {
     /// mysqldump, mydumper
@@ -190,190 +191,193 @@ pub enum Dialect {
     Sqlite,
 }
 
-/// What is imported, and where to.
+/// Options of `rutile import`.
 #[derive(Debug, Clone, Args)]
 pub struct ImportArgs {
-    /// Dumps (.sql), tables (.csv, .tsv, .parquet), each perhaps packed (.gz, .zst), and folders of them, such as mydumper makes.
+    /// Dumps (.sql), table files (.csv, .tsv, .parquet), optionally compressed (.gz, .zst), or directories of
+    /// them, such as mydumper output.
     #[arg(required_unless_present = "follow", value_name = "PATH")]
     pub sources: Vec<PathBuf>,
-    /// Instead: copies a running MySQL or MariaDB, mysql://user@host:port/[database,…], and follows its binlog until Ctrl-C.
-    /// RUTILE_SOURCE_PASSWORD has its password.
+    /// Instead of files, copy a running MySQL or MariaDB server and replicate its binlog until Ctrl-C. The
+    /// URL is `mysql://user@host:port/[database,…]`, and the password is read from RUTILE_SOURCE_PASSWORD.
     #[arg(long, value_name = "URL", conflicts_with_all = ["sources", "database", "table"])]
     pub follow: Option<String>,
-    /// Where to.
+    /// Target server.
     #[command(flatten)]
     pub to: ServerArgs,
-    /// For what names no database.
+    /// Default database for sources that name none.
     #[arg(long)]
     pub database: Option<String>,
-    /// Whose dumps these are.
+    /// SQL dialect of the dumps.
     #[arg(long, value_enum, default_value_t = Dialect::Mysql)]
     pub dialect: Dialect,
-    /// Tables that come in at a time.
+    /// Number of tables to import concurrently.
     #[arg(long, default_value_t = 4, value_name = "N")]
     pub jobs: usize,
-    /// Where it is noted which tables are in.
+    /// File that records the completed tables, so that an import can be resumed.
     #[arg(long, default_value = "rutile-import.checkpoint", value_name = "FILE")]
     pub checkpoint: PathBuf,
-    /// CSV, Parquet: the table; else the file's name says it: database.table.csv or table.csv.
+    /// CSV, Parquet: target table. By default it is taken from the file name: database.table.csv or
+    /// table.csv.
     #[arg(long)]
     pub table: Option<String>,
-    /// CSV: the first line names the columns.
+    /// CSV: the first line contains the column names.
     #[arg(long)]
     pub header: bool,
-    /// CSV: what separates fields.
+    /// CSV: field delimiter.
     #[arg(long, default_value = ",", value_name = "TEXT")]
     pub delimiter: String,
-    /// CSV: the text that stands for NULL.
+    /// CSV: text that represents NULL.
     #[arg(long, value_name = "TEXT")]
     pub null: Option<String>,
-    /// CSV, Parquet: the table may have rows.
+    /// CSV, Parquet: allow importing into a non-empty table.
     #[arg(long)]
     pub append: bool,
-    /// CSV, Parquet: store what is nearest to a wrong value, with a warning, instead of refusing the table.
+    /// CSV, Parquet: convert invalid values to the closest valid ones with a warning, instead of failing the
+    /// table.
     #[arg(long)]
     pub lenient: bool,
 }
 
-/// Options of the tool.
+/// Options of `rutile ctl`.
 #[derive(Debug, Clone, Args)]
 pub struct CtlArgs {
-    /// Which cluster.
+    /// Cluster to connect to.
     #[command(flatten)]
     pub cluster: ClusterArgs,
-    /// What to show.
+    /// Command to run.
     #[command(subcommand)]
     pub command: CtlCommand,
 }
 
-/// What can be shown and changed.
+/// Subcommands of `rutile ctl`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum CtlCommand {
-    /// The placement driver's members.
+    /// List the placement driver members.
     Members,
-    /// All stores: capacity, leaders, regions, state.
+    /// List all stores with their capacity, leaders, regions and state.
     Stores,
-    /// One store.
+    /// Inspect or decommission a store.
     Store {
-        /// What to do with it.
+        /// Store command.
         #[command(subcommand)]
         command: StoreCommand,
     },
-    /// All regions, in key order.
+    /// List all regions in key order.
     Regions {
-        /// At most so many; 0 = all.
+        /// Maximum number of regions to list; 0 means all.
         #[arg(long, default_value_t = 0)]
         limit: i32,
     },
-    /// One region.
+    /// Look up a region.
     Region {
-        /// By what it is looked up.
+        /// Lookup method.
         #[command(subcommand)]
         by: RegionBy,
     },
-    /// What is being done to regions.
+    /// Inspect and manage region operators.
     Operators {
-        /// What to do with them; shows them when left out.
+        /// Operator command. Defaults to `show`.
         #[command(subcommand)]
         command: Option<OperatorCommand>,
     },
-    /// The schedulers.
+    /// List, enable or disable schedulers.
     Scheduler {
-        /// What to do with them.
+        /// Scheduler command.
         #[command(subcommand)]
         command: SchedulerCommand,
     },
-    /// All versions and the lock of a key: text, or hexadecimal after 0x.
+    /// Show the lock and all MVCC versions of a key.
     Mvcc {
-        /// The key as clients give it.
+        /// User key, as text or as hexadecimal with a 0x prefix.
         key: String,
     },
-    /// A fresh timestamp.
+    /// Get a new timestamp.
     Tso,
-    /// The placement driver's configuration.
+    /// Show or change the placement driver configuration.
     Config {
-        /// What to do with it; shows it when left out.
+        /// Configuration command. Defaults to `show`.
         #[command(subcommand)]
         command: Option<ConfigCommand>,
     },
 }
 
-/// What can be done with a store.
+/// Subcommands of `rutile ctl store`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum StoreCommand {
-    /// Shows it.
+    /// Show a store.
     Show {
         /// The store's id.
         id: StoreId,
     },
-    /// Moves everything off it; then it is gone for good.
+    /// Move all regions off a store and remove it permanently.
     Decommission {
         /// The store's id.
         id: StoreId,
-        /// Shows the progress until it is empty.
+        /// Show the progress until the store is empty.
         #[arg(long)]
         wait: bool,
     },
-    /// Shows what it still holds.
+    /// Show the decommissioning progress of a store.
     Progress {
         /// The store's id.
         id: StoreId,
     },
-    /// Lets a store stay that was to be decommissioned.
+    /// Cancel the decommissioning of a store.
     Keep {
         /// The store's id.
         id: StoreId,
     },
 }
 
-/// What can be done with operators.
+/// Subcommands of `rutile ctl operators`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum OperatorCommand {
-    /// Shows those under way, or the newest one of a region.
+    /// Show the running operators, or the latest operator of a region.
     Show {
         /// The region's id.
         region: Option<RegionId>,
     },
-    /// Shows those that ended.
+    /// Show finished operators.
     History,
-    /// Starts one.
+    /// Start an operator.
     Add {
-        /// Which.
+        /// Operator to start.
         #[command(subcommand)]
         operator: NewOperator,
     },
-    /// Ends the one of a region.
+    /// Cancel the operator of a region.
     Cancel {
         /// The region's id.
         region: RegionId,
     },
 }
 
-/// Operators that can be started by hand.
+/// Operators that can be started manually.
 #[derive(Debug, Clone, Subcommand)]
 pub enum NewOperator {
-    /// Lets a peer take the lead.
+    /// Transfer leadership to a peer.
     TransferLeader {
         /// The region's id.
         region: RegionId,
         /// The store of the peer.
         store: StoreId,
     },
-    /// Adds a peer.
+    /// Add a peer.
     AddPeer {
         /// The region's id.
         region: RegionId,
         /// The store of the new peer.
         store: StoreId,
     },
-    /// Removes a peer.
+    /// Remove a peer.
     RemovePeer {
         /// The region's id.
         region: RegionId,
         /// The store of the peer.
         store: StoreId,
     },
-    /// Moves a peer.
+    /// Move a peer to another store.
     TransferPeer {
         /// The region's id.
         region: RegionId,
@@ -382,22 +386,22 @@ pub enum NewOperator {
         /// The store of the new peer.
         to: StoreId,
     },
-    /// Cuts a region in two or more.
+    /// Split a region into two or more.
     Split {
         /// The region's id.
         region: RegionId,
-        /// Keys as clients give them in transactions: text, hexadecimal after 0x, or table: and a table (its id, or database.table).
-        /// The store chooses when left out.
+        /// Split keys. Each is a transactional user key as text or 0x-prefixed hexadecimal, or `table:`
+        /// followed by a table id or database.table. If omitted, the store chooses.
         keys: Vec<String>,
     },
-    /// Makes a region part of its neighbour.
+    /// Merge a region into an adjacent one.
     Merge {
         /// The region's id.
         region: RegionId,
-        /// The neighbour's id.
+        /// The adjacent region's id.
         target: RegionId,
     },
-    /// Spreads regions over the stores.
+    /// Scatter regions across the stores.
     Scatter {
         /// The regions' ids.
         #[arg(required = true)]
@@ -405,51 +409,51 @@ pub enum NewOperator {
     },
 }
 
-/// What can be done with schedulers.
+/// Subcommands of `rutile ctl scheduler`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum SchedulerCommand {
-    /// Shows which are on.
+    /// List the enabled schedulers.
     List,
-    /// Switches one on.
+    /// Enable a scheduler.
     On {
-        /// Its name.
+        /// Scheduler name.
         name: String,
     },
-    /// Switches one off.
+    /// Disable a scheduler.
     Off {
-        /// Its name.
+        /// Scheduler name.
         name: String,
     },
 }
 
-/// What can be done with the configuration.
+/// Subcommands of `rutile ctl config`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum ConfigCommand {
-    /// Shows it.
+    /// Show the configuration.
     Show,
-    /// Changes one setting of the schedulers.
+    /// Change a scheduling setting.
     Set {
-        /// Its name, such as max-replicas.
+        /// Setting name, such as max-replicas.
         name: String,
-        /// Its value; lists are separated by commas.
+        /// New value. Lists are comma-separated.
         value: String,
     },
 }
 
-/// How a region is looked up.
+/// Ways to look up a region.
 #[derive(Debug, Clone, Subcommand)]
 pub enum RegionBy {
-    /// By its id.
+    /// Look up a region by id.
     Id {
         /// The region's id.
         id: RegionId,
     },
-    /// By a key: text, or hexadecimal after 0x. As clients give it in transactions.
+    /// Look up the region that contains a key.
     Key {
-        /// The key.
+        /// Transactional user key, as text or as hexadecimal with a 0x prefix.
         key: String,
     },
-    /// The regions that hold a table.
+    /// List the regions of a table.
     Table {
         /// The table's id, or database.table.
         table: String,

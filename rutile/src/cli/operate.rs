@@ -1,14 +1,14 @@
-//! The commands of those who run a cluster.
+//! Command-line arguments of the operator tools: backup, restore, cert and recover.
 
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use rutile_proto::ids::StoreId;
 
-/// A cluster, and who asks.
+/// Options for connecting to a cluster.
 #[derive(Debug, Clone, Args)]
 pub struct ClusterArgs {
-    /// Placement drivers.
+    /// Placement driver endpoints.
     #[arg(
         long,
         global = true,
@@ -17,44 +17,44 @@ pub struct ClusterArgs {
         value_delimiter = ','
     )]
     pub pd: Vec<String>,
-    /// A node's or an administrator's certificates; else RUTILE_CERTS is taken.
+    /// Directory with a node or admin certificate. Defaults to RUTILE_CERTS.
     #[arg(long, global = true, value_name = "DIR")]
     pub certs: Option<PathBuf>,
 }
 
-/// A SQL server, and who asks.
+/// Options for connecting to a SQL server.
 #[derive(Debug, Clone, Args)]
 pub struct ServerArgs {
-    /// The server, by its MySQL protocol.
+    /// MySQL protocol address of the server.
     #[arg(long, default_value = "127.0.0.1:4000", value_name = "HOST:PORT")]
     pub server: String,
-    /// The account.
+    /// User name.
     #[arg(long, default_value = "root")]
     pub user: String,
-    /// Has the password; else RUTILE_PASSWORD is taken.
+    /// File with the password. Defaults to RUTILE_PASSWORD.
     #[arg(long, value_name = "FILE")]
     pub password_file: Option<PathBuf>,
-    /// Speak TLS, and trust the ca.crt in this folder; else RUTILE_CERTS is taken.
+    /// Use TLS and trust the ca.crt in this directory. Defaults to RUTILE_CERTS.
     #[arg(long, value_name = "DIR")]
     pub certs: Option<PathBuf>,
 }
 
-/// What backups and restores have in common.
+/// Options common to backup and restore.
 #[derive(Debug, Clone, Default, Args)]
 pub struct TransferArgs {
-    /// Only these databases; without them and tables, all, and accounts too.
+    /// Only these databases. Without --database or --table, all databases and accounts are included.
     #[arg(long, value_name = "NAME,…", value_delimiter = ',')]
     pub database: Vec<String>,
     /// Only these tables.
     #[arg(long, value_name = "DATABASE.TABLE,…", value_delimiter = ',', conflicts_with = "database")]
     pub table: Vec<String>,
-    /// No faster than this.
+    /// Maximum transfer rate.
     #[arg(long, value_name = "MB/S")]
     pub rate_limit: Option<u64>,
-    /// Ranges at a time [default: 4].
+    /// Number of ranges to transfer concurrently [default: 4].
     #[arg(long, value_name = "N")]
     pub jobs: Option<u64>,
-    /// Has the password that the backup is encrypted with.
+    /// File with the backup's encryption password.
     #[arg(long, value_name = "FILE")]
     pub encryption_password_file: Option<PathBuf>,
 }
@@ -65,16 +65,16 @@ pub struct TransferArgs {
 pub struct BackupArgs {
     #[command(subcommand)]
     pub command: Option<BackupCommand>,
-    /// s3://bucket/folder, gs://…, az://…, or file:///folder on the SQL server's machine.
+    /// Destination: `s3://bucket/dir`, `gs://…`, `az://…`, or `file:///dir` on the SQL server's machine.
     #[arg(required = true, value_name = "URL")]
     pub place: Option<String>,
-    /// Only what has changed since the last backup there.
+    /// Back up only the changes since the last backup at this destination.
     #[arg(long)]
     pub incremental: bool,
-    /// The same, and from then on every change, so that any moment can be restored.
+    /// Take an incremental backup and then log every change, for point-in-time recovery.
     #[arg(long, conflicts_with = "incremental")]
     pub continuous: bool,
-    /// Old versions wait so long for the next incremental backup [default: 26].
+    /// Hours to retain old MVCC versions for the next incremental backup [default: 26].
     #[arg(long, value_name = "HOURS")]
     pub keep_versions: Option<u64>,
     #[command(flatten)]
@@ -83,20 +83,20 @@ pub struct BackupArgs {
     pub server: ServerArgs,
 }
 
-/// What else can be done with a backup.
+/// Subcommands of `rutile backup`.
 #[derive(Debug, Subcommand)]
 pub enum BackupCommand {
-    /// Restores it into a playground in $TMPDIR, compares checksums and checks all indexes.
+    /// Restore a backup into a playground in $TMPDIR, compare checksums and check all indexes.
     Verify {
-        /// Where it is.
+        /// Location of the backup.
         #[arg(value_name = "URL")]
         place: String,
         #[command(flatten)]
         transfer: TransferArgs,
     },
-    /// Ends a continuous backup, and keeps no more versions for an incremental one.
+    /// Stop a continuous backup, and stop retaining versions for incremental backups.
     Stop {
-        /// Where it is.
+        /// Location of the backup.
         #[arg(value_name = "URL")]
         place: String,
         #[command(flatten)]
@@ -107,13 +107,13 @@ pub enum BackupCommand {
 /// Options of a restore.
 #[derive(Debug, Args)]
 pub struct RestoreArgs {
-    /// Where the backup is.
+    /// Location of the backup.
     #[arg(value_name = "URL")]
     pub place: String,
-    /// Another name for the one database or table.
+    /// New name for the restored database or table. Requires exactly one.
     #[arg(long = "as", value_name = "NAME")]
     pub renamed: Option<String>,
-    /// The moment, in UTC: '2026-12-24 18:30:00' [default: the last one].
+    /// Point in time to restore, in UTC, such as '2026-12-24 18:30:00' [default: latest].
     #[arg(long, value_name = "TIME")]
     pub as_of: Option<String>,
     #[command(flatten)]
@@ -122,55 +122,55 @@ pub struct RestoreArgs {
     pub server: ServerArgs,
 }
 
-/// Certificates that can be made.
+/// Subcommands of `rutile cert`.
 #[derive(Debug, Subcommand)]
 pub enum CertCommand {
-    /// The cluster's authority. Its key belongs on no machine of the cluster.
+    /// Create the cluster's certificate authority. Do not keep its key on any cluster machine.
     Ca {
-        /// Where ca.crt and ca.key are put.
+        /// Output directory for ca.crt and ca.key.
         #[arg(default_value = "authority")]
         dir: PathBuf,
-        /// How long it lasts.
+        /// Validity period in days.
         #[arg(long, default_value_t = 3650)]
         days: u16,
     },
-    /// For the processes of a machine.
+    /// Issue a certificate for the processes of one machine.
     Node {
         #[command(flatten)]
         issue: IssueArgs,
-        /// All names and addresses by which it is reached.
+        /// All host names and IP addresses of the machine.
         #[arg(required = true, value_name = "HOST")]
         hosts: Vec<String>,
     },
-    /// For somebody who uses `rutile ctl` and `rutile doctor`.
+    /// Issue a certificate for `rutile ctl` and `rutile doctor`.
     Admin(IssueArgs),
-    /// For a client of the key-value store: it reads and writes all keys, and administers nothing.
+    /// Issue a certificate for a KV client. It can read and write all keys but cannot administer the cluster.
     Client(IssueArgs),
 }
 
-/// A certificate to be signed.
+/// Options for issuing a certificate.
 #[derive(Debug, Args)]
 pub struct IssueArgs {
-    /// Where ca.crt, tls.crt and tls.key are put; what is there is renewed.
+    /// Output directory for ca.crt, tls.crt and tls.key. Existing files are replaced.
     pub dir: PathBuf,
-    /// The authority's folder.
+    /// Directory of the certificate authority.
     #[arg(long, default_value = "authority", value_name = "DIR")]
     pub ca: PathBuf,
-    /// How long it lasts.
+    /// Validity period in days.
     #[arg(long, default_value_t = 730)]
     pub days: u16,
 }
 
-/// What is left of a cluster; its processes are stopped.
+/// Options of `rutile recover`. The surviving processes must be stopped.
 #[derive(Debug, Args)]
 pub struct RecoverArgs {
-    /// Of the one placement driver that goes on, if most of them are lost.
+    /// Data directory of the one placement driver to keep, if a majority of members is lost.
     #[arg(long, value_name = "DIR", required_unless_present = "kv_dir")]
     pub pd_dir: Option<PathBuf>,
-    /// Of this machine's store, if regions have lost most of their replicas.
+    /// Data directory of this machine's store, if regions have lost a majority of their replicas.
     #[arg(long, value_name = "DIR")]
     pub kv_dir: Option<PathBuf>,
-    /// All stores that are left, if there are several; the command is then run for each.
+    /// Ids of all surviving stores, if there are several. Run the command once for each.
     #[arg(long, value_name = "ID,…", value_delimiter = ',')]
     pub survivors: Vec<StoreId>,
 }

@@ -1,4 +1,4 @@
-//! What goes over the placement driver's HTTP API: stores, operators, schedulers, settings.
+//! The `ctl` commands that use PD's HTTP API: stores, operators, schedulers and configuration.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use super::{Pd, keys, show, table_id};
 use crate::cli::{ConfigCommand, NewOperator, OperatorCommand, SchedulerCommand, StoreCommand};
 use crate::error::{Error, Result};
 
-/// Between two looks at the progress of a decommissioning.
+/// Polling interval for decommissioning progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 fn print_all(list: &Value, none: &str) {
@@ -25,19 +25,19 @@ fn print_all(list: &Value, none: &str) {
 }
 
 impl Pd {
-    /// Calls the HTTP API; `path` is below `/pd/api/v1`.
+    /// Calls the HTTP API. `path` is relative to `/pd/api/v1`.
     pub(super) async fn http(&self, method: &str, path: &str, body: Option<Value>) -> Result<Value> {
         http::call(&self.address, method, &format!("/pd/api/v1{path}"), body.as_ref()).await.map_err(
             |error| {
                 Error::Ctl(match error {
-                    http::Error::Refused(reason) => format!("the placement driver answered: {reason}"),
+                    http::Error::Refused(reason) => format!("the placement driver returned an error: {reason}"),
                     unreachable => unreachable.to_string(),
                 })
             },
         )
     }
 
-    /// Calls the HTTP API and prints what it says.
+    /// Calls the HTTP API and prints the response.
     async fn say(&self, method: &str, path: &str, body: Option<Value>) -> Result<()> {
         let answer = self.http(method, path, body).await?;
         say!("{}", answer.as_str().map_or_else(|| answer.to_string(), str::to_owned));
@@ -72,7 +72,7 @@ impl Pd {
         }
     }
 
-    /// Prints what a store still holds; true when it is gone.
+    /// Prints what remains on a store. Returns true once it is a tombstone.
     async fn show_progress(&self, id: StoreId) -> Result<bool> {
         let progress = self.http("GET", &format!("/store/{id}/progress"), None).await?;
         let state = progress["state_name"].as_str().unwrap_or_default();
@@ -88,7 +88,7 @@ impl Pd {
     pub(super) async fn operators(&self, command: Option<&OperatorCommand>) -> Result<()> {
         match command {
             None | Some(OperatorCommand::Show { region: None }) => {
-                print_all(&self.http("GET", "/operators", None).await?, "no operator is under way");
+                print_all(&self.http("GET", "/operators", None).await?, "no running operators");
                 Ok(())
             }
             Some(OperatorCommand::Show { region: Some(region) }) => {
@@ -98,7 +98,7 @@ impl Pd {
                 Ok(())
             }
             Some(OperatorCommand::History) => {
-                print_all(&self.http("GET", "/operators/records", None).await?, "no operator ended yet");
+                print_all(&self.http("GET", "/operators/records", None).await?, "no finished operators");
                 Ok(())
             }
             Some(OperatorCommand::Cancel { region }) => {

@@ -1,10 +1,14 @@
-//! Keys as people write and read them.
+//! Parsing and formatting of keys for the command line.
 
 use rutile_proto::codec;
 
 use crate::error::{Error, Result};
 
-/// Text stands for itself; hexadecimal follows `0x`.
+/// Parses a key given as text, or as hexadecimal with a `0x` prefix.
+///
+/// # Errors
+///
+/// Fails with `Ctl` if the hexadecimal is malformed.
 pub fn parse(text: &str) -> Result<Vec<u8>> {
     let Some(digits) = text.strip_prefix("0x") else { return Ok(text.as_bytes().to_vec()) };
     let bad = || Error::Ctl(format!("\"{text}\" is not hexadecimal"));
@@ -17,7 +21,7 @@ pub fn parse(text: &str) -> Result<Vec<u8>> {
         .collect()
 }
 
-/// Printable ASCII as text, all else as hexadecimal.
+/// Formats a key as text if it is printable ASCII, and as hexadecimal otherwise.
 #[must_use]
 pub fn show(key: &[u8]) -> String {
     if key.iter().all(|byte| byte.is_ascii_graphic() || *byte == b' ') {
@@ -30,7 +34,7 @@ pub fn show(key: &[u8]) -> String {
     out
 }
 
-/// A region's bound: decoded when it is a memcomparable key, as almost all are.
+/// Formats a region boundary. It is decoded if it is a memcomparable key, as almost all are.
 #[must_use]
 pub fn show_bound(bound: &[u8], unbounded: &str) -> String {
     if bound.is_empty() {
@@ -39,7 +43,7 @@ pub fn show_bound(bound: &[u8], unbounded: &str) -> String {
     codec::decode_bytes_exact(bound).map_or_else(|_| format!("raw {}", show(bound)), |key| show(&key))
 }
 
-/// The keys of a table: `t`, its id, and everything behind.
+/// Returns the key range of a table: all keys that start with `t` and its id.
 #[must_use]
 pub fn table_range(id: i64) -> (Vec<u8>, Vec<u8>) {
     let prefix = |id: i64| {

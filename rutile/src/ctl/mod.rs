@@ -1,4 +1,4 @@
-//! `rutile ctl`: looks at a running cluster.
+//! `rutile ctl`: inspects and controls a running cluster.
 
 mod admin;
 mod keys;
@@ -31,6 +31,10 @@ struct Pd {
 }
 
 /// Runs one command.
+///
+/// # Errors
+///
+/// Fails if PD is unreachable, an argument is invalid, or PD or a store rejects the request.
 pub async fn run(args: &CtlArgs) -> Result<()> {
     crate::security::of_operator(&args.cluster)?;
     let mut pd = connect(&args.cluster.pd).await?;
@@ -53,7 +57,7 @@ pub async fn run(args: &CtlArgs) -> Result<()> {
     }
 }
 
-/// The id of a table given by its id or by `database.table`.
+/// Resolves a table id or `database.table` to a table id.
 async fn table_id(endpoints: &[String], table: &str) -> Result<i64> {
     if let Ok(id) = table.parse() {
         return Ok(id);
@@ -61,7 +65,7 @@ async fn table_id(endpoints: &[String], table: &str) -> Result<i64> {
     let Some((database, name)) = table.split_once('.') else {
         return Err(Error::Ctl(format!("\"{table}\" is neither a table's id nor database.table")));
     };
-    let failed = |error: String| Error::Ctl(format!("the catalog cannot be read: {error}"));
+    let failed = |error: String| Error::Ctl(format!("cannot read the catalog: {error}"));
     let client = rutile_client::Client::connect(endpoints).await.map_err(|e| failed(e.to_string()))?;
     let catalog = rutile_catalog::meta::load(&client.snapshot(Timestamp::MAX)).await;
     let catalog = catalog.map_err(|e| failed(e.to_string()))?;
@@ -83,7 +87,8 @@ async fn connect(endpoints: &[String]) -> Result<Pd> {
     Err(Error::PdMissing { endpoints: endpoints.join(","), reason })
 }
 
-/// Through any member to the one that leads; members are shown even without a leader.
+/// Connects to the PD leader through any member. Falls back to that member, so that members can be listed
+/// without a leader.
 async fn dial(address: &str) -> std::result::Result<Pd, String> {
     let (pd, leader) = dial_member(address).await?;
     match leader {
@@ -92,7 +97,7 @@ async fn dial(address: &str) -> std::result::Result<Pd, String> {
     }
 }
 
-/// A connection to a member, and the address of the leader it names.
+/// Connects to a member, and returns the leader address that it reports.
 async fn dial_member(address: &str) -> std::result::Result<(Pd, Option<String>), String> {
     let endpoint = rutile_net::endpoint(address).map_err(|e| e.to_string())?;
     let timeout = std::time::Duration::from_secs(3);
@@ -109,12 +114,12 @@ async fn dial_member(address: &str) -> std::result::Result<(Pd, Option<String>),
 }
 
 fn failed(status: tonic::Status) -> Error {
-    Error::Ctl(format!("the placement driver answered: {}", status.message()))
+    Error::Ctl(format!("the placement driver returned an error: {}", status.message()))
 }
 
 fn check(header: Option<ResponseHeader>) -> Result<()> {
     match header.and_then(|header| header.error) {
-        Some(error) => Err(Error::Ctl(format!("the placement driver answered: {}", error.message))),
+        Some(error) => Err(Error::Ctl(format!("the placement driver returned an error: {}", error.message))),
         None => Ok(()),
     }
 }
@@ -171,7 +176,7 @@ impl Pd {
         let answer = answers.message().await.map_err(failed)?;
         let ts = answer.and_then(|answer| answer.timestamp);
         ts.map(|ts| Timestamp::from(&ts))
-            .ok_or_else(|| Error::Ctl("the placement driver gave no timestamp".into()))
+            .ok_or_else(|| Error::Ctl("the placement driver returned no timestamp".into()))
     }
 
     async fn tso(&mut self) -> Result<()> {
@@ -182,7 +187,7 @@ impl Pd {
 }
 
 impl Pd {
-    /// The region that holds a key, and a connection to the store that leads it.
+    /// Returns the region that contains `key`, its leader and a connection to the leader's store.
     async fn leader_of(&mut self, key: &[u8]) -> Result<(Region, Peer, TikvClient<Channel>)> {
         let region_key = codec::encoded_bytes(key).into();
         let request = GetRegionRequest { header: self.header.clone(), region_key, need_buckets: false };
@@ -203,7 +208,7 @@ impl Pd {
         Ok((region, leader, TikvClient::new(channel).max_decoding_message_size(256 << 20)))
     }
 
-    /// The lock and all versions of a transactional key.
+    /// Prints the lock and all versions of a transactional key.
     async fn mvcc(&mut self, key: &[u8]) -> Result<()> {
         let (region, leader, mut store) = self.leader_of(key).await?;
         let context = Context {
@@ -213,7 +218,7 @@ impl Pd {
             ..Default::default()
         };
         let request = MvccGetByKeyRequest { context: Some(context), key: key.to_vec().into() };
-        let refused = |text: &str| Error::Ctl(format!("store {} answered: {text}", leader.store_id));
+        let refused = |text: &str| Error::Ctl(format!("store {} returned an error: {text}", leader.store_id));
         let response = store.mvcc_get_by_key(request).await.map_err(|s| refused(s.message()))?.into_inner();
         if let Some(error) = response.region_error {
             return Err(refused(&error.message));

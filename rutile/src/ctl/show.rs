@@ -1,18 +1,18 @@
-//! One line per thing.
+//! Tabular output of `rutile ctl`, with one line per item.
 
 use rutile_proto::kvrpcpb::MvccInfo;
 use serde_json::Value;
 
 use super::keys::{self, show_bound};
 
-/// Above lines of [`region`]. Size in MiB, flow in bytes per second.
+/// Header for the lines from [`region`]. Size is in MiB and flow in bytes per second.
 pub const REGION_HEADING: &str = "ID\tSTART\tEND\tEPOCH\tLEADER\tPEERS\tSIZE\tKEYS\tWRITTEN/S\tREAD/S";
 
-/// Above lines of [`store`]. Flow in bytes per second, followers' reads included.
+/// Header for the lines from [`store`]. Flow is in bytes per second and includes follower reads.
 pub const STORE_HEADING: &str =
     "ID\tADDRESS\tSTATE\tLEADERS\tREGIONS\tUSED\tAVAILABLE\tCAPACITY\tVERSION\tLABELS\tWRITTEN/S\tREAD/S";
 
-/// A store, as the HTTP API tells of it.
+/// Formats a store from its HTTP API representation.
 pub fn store(value: &Value) -> String {
     let (store, status) = (&value["store"], &value["status"]);
     let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
@@ -39,7 +39,7 @@ pub fn store(value: &Value) -> String {
     .join("\t")
 }
 
-/// A region, as the HTTP API tells of it.
+/// Formats a region from its HTTP API representation.
 pub fn region(value: &Value) -> String {
     let bound = |name: &str, unbounded: &str| {
         let bytes = keys::parse(&format!("0x{}", value[name].as_str().unwrap_or_default()));
@@ -54,7 +54,7 @@ pub fn region(value: &Value) -> String {
         format!("{}@{}{role}", peer["id"], peer["store_id"])
     };
     let peers: Vec<String> = value["peers"].as_array().into_iter().flatten().map(peer).collect();
-    // PD tells of a region without a leader one without fields.
+    // For a region without a leader, TiKV's PD reports a leader object with no id.
     let leader = Some(&value["leader"]).filter(|leader| leader["id"].as_u64() > Some(0));
     let leader = leader.map_or_else(|| "none".into(), peer);
     format!(
@@ -72,7 +72,7 @@ pub fn region(value: &Value) -> String {
     )
 }
 
-/// A key's lock and versions, newest first.
+/// Prints a key's lock and versions, newest first.
 pub fn versions(info: &MvccInfo) {
     if let Some(lock) = &info.lock {
         let kind = lock.r#type().as_str_name();

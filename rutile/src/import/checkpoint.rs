@@ -1,6 +1,6 @@
-//! Which tables are in, so that an import that was interrupted goes on with the others.
+//! Import checkpoint: records the completed tables, so that an interrupted import resumes with the rest.
 //!
-//! A file with a line per table. Each table comes in as a whole or not at all.
+//! The file has one line per table. Each table is imported atomically.
 
 use std::collections::HashSet;
 use std::io::Write;
@@ -10,13 +10,18 @@ use parking_lot::Mutex;
 
 use crate::error::{Error, Result};
 
+/// The set of completed tables, backed by a file.
 pub struct Checkpoint {
     path: PathBuf,
     done: Mutex<HashSet<String>>,
 }
 
 impl Checkpoint {
-    /// What an import of these sources has done so far.
+    /// Opens or creates the checkpoint for an import of `sources`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file is unusable or belongs to an import of other sources.
     pub fn open(path: PathBuf, sources: &[PathBuf]) -> Result<Checkpoint> {
         let title = title(sources)?;
         let text = match std::fs::read_to_string(&path) {
@@ -27,7 +32,7 @@ impl Checkpoint {
         let mut lines = text.lines();
         if lines.next().is_some_and(|first| first != title) {
             return Err(Error::Import(format!(
-                "{} is of an import of other files; remove it, or choose another with --checkpoint",
+                "{} belongs to an import of other files; remove it, or choose another with --checkpoint",
                 path.display()
             )));
         }
@@ -45,7 +50,11 @@ impl Checkpoint {
         self.done.lock().len()
     }
 
-    /// A table is in.
+    /// Durably records a table as completed.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file cannot be written.
     pub fn add(&self, table: &str) -> Result<()> {
         let mut done = self.done.lock();
         let write = || {
@@ -58,7 +67,7 @@ impl Checkpoint {
         Ok(())
     }
 
-    /// All are in.
+    /// Deletes the checkpoint file.
     pub fn remove(&self) {
         let _ = std::fs::remove_file(&self.path);
     }
@@ -68,7 +77,7 @@ fn failed(path: &Path, error: &std::io::Error) -> Error {
     Error::Import(format!("checkpoint {}: {error}", path.display()))
 }
 
-/// What tells an import from others.
+/// Returns the header line that identifies an import by its sources' paths and sizes.
 fn title(sources: &[PathBuf]) -> Result<String> {
     let mut title = "import".to_owned();
     for source in sources {

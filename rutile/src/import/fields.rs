@@ -1,4 +1,4 @@
-//! Tables as CSV: the server reads the fields itself.
+//! CSV import. The file is streamed unchanged, and the server parses the fields.
 
 use std::io::{BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};
@@ -16,10 +16,14 @@ use crate::error::{Error, Result};
 use crate::remote::{quoted, refused};
 
 /// Loads a table from its files.
+///
+/// # Errors
+///
+/// Fails if a file cannot be read, the table cannot accept the rows or the server rejects them.
 pub async fn load(import: &Import, name: TableName, files: &[PathBuf]) -> Result<()> {
     let args = &import.args;
     let mut conn = import.server.connect(&name.database).await?;
-    // Looked into, and read from the beginning below.
+    // Read only the first line here. The file is reopened below.
     let (_, first) = open(&files[0], &Progress::default())?;
     let mut columns = if args.header { header(&first, args) } else { Vec::new() };
     let forms = begin(import, &mut conn, &name, &mut columns).await?;
@@ -44,7 +48,12 @@ pub async fn load(import: &Import, name: TableName, files: &[PathBuf]) -> Result
     end(import, load).await
 }
 
-/// Looks whether a table takes rows of these columns, and how.
+/// Checks that the table can accept rows with these columns, prepares the session and returns the column
+/// encodings.
+///
+/// # Errors
+///
+/// Fails if the table or a column does not exist, or if the table is not empty and `--append` was not given.
 pub async fn begin(
     import: &Import,
     conn: &mut Conn,
@@ -54,10 +63,11 @@ pub async fn begin(
     let forms = forms_of(conn, name, columns).await?;
     let is_empty = conn.query_first::<u8, _>(format!("SELECT 1 FROM {} LIMIT 1", name.quoted())).await;
     if is_empty.map_err(|error| refused(&error))?.is_some() && !import.args.append {
-        return Err(Error::Import(format!("table {name} has rows; --append adds to them")));
+        return Err(Error::Import(format!("table {name} is not empty; use --append to add rows")));
     }
     if !import.args.lenient {
-        // A rounded number is no wrong value. What was added to rows that are there can be taken back.
+        // Rounding notes must not count as invalid values. An append runs in a transaction, so that it can be
+        // rolled back.
         conn.query_drop("SET sql_notes = OFF").await.map_err(|error| refused(&error))?;
         if import.args.append {
             conn.query_drop("START TRANSACTION").await.map_err(|error| refused(&error))?;
@@ -66,11 +76,15 @@ pub async fn begin(
     Ok(forms)
 }
 
-/// Waits until the rows are in.
+/// Waits for the load to finish. On failure, truncates the table unless the load was appending.
+///
+/// # Errors
+///
+/// Fails if the load failed or the table cannot be truncated.
 pub async fn end(import: &Import, load: TableLoad) -> Result<()> {
     let (name, done) = (load.name.quoted(), import.finish(load).await);
     if done.is_err() && !import.args.append {
-        // It had none: the next try begins as this one did.
+        // The table was empty before, so restore that state for the next attempt.
         let mut conn = import.server.connect("").await?;
         conn.query_drop(format!("TRUNCATE TABLE {name}")).await.map_err(|error| refused(&error))?;
     }
@@ -79,7 +93,7 @@ pub async fn end(import: &Import, load: TableLoad) -> Result<()> {
 
 type Reader = BufReader<Box<dyn Read + Send>>;
 
-/// A file behind its first line, and that line.
+/// Opens a file and reads its first line. Returns the reader, positioned after the line, and the line.
 fn open(path: &Path, progress: &Progress) -> Result<(Reader, String)> {
     let failed = |error| Error::Import(format!("{} cannot be read: {error}", path.display()));
     let mut reader = BufReader::new(file::open(path, progress).map_err(failed)?);
@@ -88,7 +102,7 @@ fn open(path: &Path, progress: &Progress) -> Result<(Reader, String)> {
     Ok((reader, first))
 }
 
-/// The columns that the first line names.
+/// Parses the column names in the header line.
 fn header(line: &str, args: &ImportArgs) -> Vec<String> {
     let name = |name: &str| name.trim().trim_matches('"').to_owned();
     line.trim_end().trim_start_matches('\u{feff}').split(&args.delimiter).map(name).collect()

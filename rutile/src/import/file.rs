@@ -1,4 +1,4 @@
-//! Files as they are read: unpacked where they are packed.
+//! Opens source files, decompressing them if necessary.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -9,7 +9,7 @@ use flate2::read::MultiGzDecoder;
 use super::progress::Progress;
 use crate::error::Error;
 
-/// A file whose bytes count as they are read.
+/// A file reader that reports the bytes read to the progress tracker.
 struct Counted {
     file: File,
     progress: Progress,
@@ -23,18 +23,22 @@ impl Read for Counted {
     }
 }
 
-/// A file's name without what says how it is packed.
+/// Returns the file name without its compression suffix.
 pub fn unpacked_name(name: &str) -> &str {
     let endings = [".gz", ".zst", ".zstd"];
     endings.iter().find_map(|ending| name.strip_suffix(ending)).unwrap_or(name)
 }
 
-/// Why a file cannot be read.
+/// Returns the error for a file that cannot be read.
 pub fn unreadable(path: &Path, error: &dyn std::fmt::Display) -> Error {
     Error::Import(format!("{} cannot be read: {error}", path.display()))
 }
 
-/// What a file holds.
+/// Opens a file for reading, decompressing it according to its extension.
+///
+/// # Errors
+///
+/// Fails if the file cannot be opened or the decoder cannot be created.
 pub fn open(path: &Path, progress: &Progress) -> io::Result<Box<dyn Read + Send>> {
     let file = Counted { file: File::open(path)?, progress: progress.clone() };
     let ending = path.extension().unwrap_or_default();

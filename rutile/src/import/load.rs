@@ -1,4 +1,4 @@
-//! One table's rows on their way into a server: a LOAD DATA LOCAL that is fed while it runs.
+//! Streams one table's rows to the server through a running LOAD DATA LOCAL statement.
 
 use std::sync::Arc;
 
@@ -15,14 +15,14 @@ use super::values::Form;
 use crate::error::{Error, Result};
 use crate::remote::{Server, quoted, refused};
 
-/// Bytes that are sent together.
+/// Size of the chunks that are sent to the server.
 pub const CHUNK_BYTES: usize = 1 << 20;
-/// Chunks that wait for the server.
+/// Maximum number of chunks queued for the server.
 const CHUNKS_AHEAD: usize = 4;
-/// Warnings of a table that are shown.
+/// Maximum number of warnings shown per table.
 const WARNINGS_SHOWN: usize = 5;
 
-/// A table with its database.
+/// A database-qualified table name.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct TableName {
     pub database: String,
@@ -36,16 +36,21 @@ impl std::fmt::Display for TableName {
 }
 
 impl TableName {
-    /// As it stands in statements.
+    /// Returns the quoted name for use in SQL.
     pub fn quoted(&self) -> String {
         format!("{}.{}", quoted(&self.database), quoted(&self.table))
     }
 }
 
-/// What of a session decides how values are read.
+/// Session variables that affect how values are interpreted.
 const SETTINGS: [&str; 4] = ["sql_mode", "time_zone", "foreign_key_checks", "unique_checks"];
 
-/// A connection with the settings of another, and the character set in which that one sends texts.
+/// Opens a connection with the same session settings as `control`. Also returns the client character set of
+/// `control`.
+///
+/// # Errors
+///
+/// Fails if the settings cannot be read or applied, or the connection fails.
 pub async fn beside(control: &mut Conn, server: &Server, database: &str) -> Result<(Conn, String)> {
     let asked = SETTINGS.iter().map(|name| format!("CAST(@@{name} AS CHAR)")).collect::<Vec<_>>().join(", ");
     let row: Option<Row> = control
@@ -69,7 +74,11 @@ pub async fn beside(control: &mut Conn, server: &Server, database: &str) -> Resu
     Ok((conn, charset.unwrap_or_else(|| "utf8mb4".to_owned())))
 }
 
-/// Columns that rows give values for, and how these are sent.
+/// Returns the encoding of each column. An empty `columns` is filled with all columns of the table.
+///
+/// # Errors
+///
+/// Fails if the table or a column does not exist.
 pub async fn forms_of(conn: &mut Conn, name: &TableName, columns: &mut Vec<String>) -> Result<Vec<Form>> {
     let query = "SELECT column_name, data_type FROM information_schema.columns WHERE table_schema = ? AND \
                  table_name = ? ORDER BY ordinal_position";
@@ -96,7 +105,7 @@ pub async fn forms_of(conn: &mut Conn, name: &TableName, columns: &mut Vec<Strin
     columns.iter().map(form).collect()
 }
 
-/// LOAD DATA for such lines as [`super::values`] makes.
+/// Builds the LOAD DATA statement for lines in the format that the `values` module writes.
 pub fn statement(
     name: &TableName,
     columns: &[String],
@@ -107,7 +116,7 @@ pub fn statement(
     let (mut fields, mut set) = (Vec::new(), Vec::new());
     for (place, (column, form)) in columns.iter().zip(forms).enumerate() {
         match form {
-            // Documents are text, whatever the other fields are.
+            // JSON must be loaded as text, even if the other fields are binary.
             Form::Document if charset == "binary" => {
                 fields.push(format!("@v{place}"));
                 set.push(format!("{} = CONVERT(@v{place} USING utf8mb4)", quoted(column)));
@@ -128,17 +137,21 @@ pub fn statement(
     )
 }
 
-/// Tables whose rows have all been read: they come in while others are read.
+/// Loads whose input has been read completely. They finish in the background while other tables are read.
 #[derive(Default)]
 pub struct Ending(JoinSet<Result<()>>);
 
 impl Ending {
-    /// Another one.
+    /// Adds a load.
     pub fn add(&mut self, end: impl Future<Output = Result<()>> + Send + 'static) {
         self.0.spawn(end);
     }
 
-    /// Waits until so few are still coming in.
+    /// Waits until at most `remaining` loads are still running.
+    ///
+    /// # Errors
+    ///
+    /// Returns the error of the first load that failed.
     pub async fn settle(&mut self, left: usize) -> Result<()> {
         while self.0.len() > left
             && let Some(ended) = self.0.join_next().await
@@ -149,33 +162,33 @@ impl Ending {
     }
 }
 
-/// What a load leaves.
+/// The result of a finished LOAD DATA statement.
 struct Ended {
     conn: Conn,
     rows: u64,
     warnings: Vec<String>,
 }
 
-/// From which row of a table on lines come from which place.
+/// Maps row numbers to source locations. Each entry holds the first row that comes from its location.
 type Places = Arc<Mutex<Vec<(u64, Place)>>>;
 
-/// Rows that come in.
+/// A running load of one table.
 pub struct TableLoad {
     pub name: TableName,
     pub columns: Vec<String>,
     pub forms: Vec<Form>,
-    /// Lines that are not sent yet.
+    /// Encoded lines that have not been sent yet.
     pub lines: Vec<u8>,
     pub rows: u64,
     places: Places,
     sender: mpsc::Sender<Bytes>,
     running: JoinHandle<Result<Ended>>,
-    /// Statements to be run behind the rows.
+    /// Statements to run after the load.
     pub late: Vec<Vec<u8>>,
 }
 
 impl TableLoad {
-    /// Begins to load a table by a LOAD DATA LOCAL. Strictly: wrong values are refused, with all rows.
+    /// Starts a LOAD DATA LOCAL statement. If `strict` is set, any invalid value fails the whole load.
     pub fn begin(
         mut conn: Conn,
         statement: String,
@@ -205,7 +218,7 @@ impl TableLoad {
             let warnings = judge(&mut conn, &known, &of).await?;
             if strictly {
                 if let Some(first) = warnings.first() {
-                    let hint = "no row of the table is in; --lenient stores what is nearest to wrong values";
+                    let hint = "no rows were imported into this table; use --lenient to convert invalid values";
                     return Err(Error::Import(format!("{first}; {hint}")));
                 }
                 conn.query_drop("COMMIT").await.map_err(|error| refused(&error))?;
@@ -225,12 +238,13 @@ impl TableLoad {
         }
     }
 
-    /// The next row is from here.
+    /// Records the source location of the next row.
     pub fn mark(&self, place: Place) {
         self.places.lock().push((self.rows + 1, place));
     }
 
-    /// Sends what there is. An error of the server comes with [`TableLoad::finish`].
+    /// Sends the buffered lines. Returns false if the server has stopped reading, in which case
+    /// [`TableLoad::finish`] returns the error.
     pub async fn send(&mut self) -> bool {
         if self.lines.is_empty() {
             return true;
@@ -239,7 +253,11 @@ impl TableLoad {
         self.sender.send(lines.into()).await.is_ok()
     }
 
-    /// No more rows come; waits until all are in. Answers how many these are, and with the server's warnings.
+    /// Ends the input and waits for the load to complete. Returns the row count and the server's warnings.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the server rejected or skipped rows, or a deferred statement failed.
     pub async fn finish(mut self) -> Result<(u64, Vec<String>)> {
         self.send().await;
         drop(self.sender);
@@ -254,7 +272,7 @@ impl TableLoad {
     }
 }
 
-/// Rows that the server has left out are an error, other warnings are to be shown.
+/// Returns the load's warnings, or an error if the server skipped rows.
 async fn judge(conn: &mut Conn, name: &TableName, places: &Places) -> Result<Vec<String>> {
     let info = conn.info().into_owned();
     let number = |what: &str| {
@@ -281,7 +299,7 @@ async fn judge(conn: &mut Conn, name: &TableName, places: &Places) -> Result<Vec
     Ok(texts)
 }
 
-/// `… at row 5`, with where the row is from.
+/// Appends the source location to a message that ends in `at row N`.
 fn with_place(message: &str, places: &[(u64, Place)]) -> String {
     let row = message.rsplit_once("at row ").and_then(|(_, row)| row.trim().parse::<u64>().ok());
     let place = row.and_then(|row| places.iter().rfind(|(first, _)| *first <= row));

@@ -1,8 +1,8 @@
-//! `rutile import`: brings dumps and tables into a server, by its MySQL protocol.
+//! `rutile import`: loads dumps and table files into a server over the MySQL protocol.
 //!
-//! Definitions are run as they stand. Rows, whether they come as INSERT statements or as fields, become LOAD DATA LOCAL statements, one per
-//! table: a server that finds the table empty stores them past transactions. Several tables come in at a time. Each is there as a whole or not at
-//! all, and is noted in the checkpoint then.
+//! DDL statements run unchanged. Rows, whether from INSERT statements or from table files, become one LOAD
+//! DATA LOCAL statement per table, which the server runs as a bulk load if the table is empty. Several tables
+//! are imported concurrently. Each is imported atomically and then recorded in the checkpoint.
 
 mod checkpoint;
 mod fields;
@@ -33,7 +33,7 @@ use crate::cli::{Dialect, ImportArgs};
 use crate::error::Result;
 use crate::remote::Server;
 
-/// What all parts of an import share.
+/// State shared by all parts of an import.
 pub struct Import {
     args: ImportArgs,
     server: Server,
@@ -43,7 +43,7 @@ pub struct Import {
 }
 
 impl Import {
-    /// Waits until a table's rows are in.
+    /// Waits for a table's load to finish and records it in the checkpoint.
     async fn finish(&self, load: TableLoad) -> Result<()> {
         let name = load.name.to_string();
         let (rows, warnings) = load.finish().await?;
@@ -96,6 +96,10 @@ fn boxed<'a>(
 }
 
 /// Runs the command.
+///
+/// # Errors
+///
+/// Fails if a source cannot be read or parsed, the checkpoint is unusable, or the server rejects a statement.
 pub async fn run(args: &ImportArgs) -> Result<()> {
     if let Some(url) = &args.follow {
         return Box::pin(follow::run(url, args)).await;
@@ -109,7 +113,7 @@ pub async fn run(args: &ImportArgs) -> Result<()> {
     let checkpoint = Checkpoint::open(args.checkpoint.clone(), &args.sources)?;
     if checkpoint.count() > 0 {
         progress.say(&format!(
-            "{} tables are in already ({})",
+            "{} tables are already imported ({})",
             checkpoint.count(),
             args.checkpoint.display()
         ));
@@ -135,7 +139,7 @@ pub async fn run(args: &ImportArgs) -> Result<()> {
                 0 => import.checkpoint.remove(),
                 count => {
                     let path = import.args.checkpoint.display();
-                    import.progress.say(&format!("{count} tables are in; the same command goes on ({path})"));
+                    import.progress.say(&format!("{count} tables were imported; rerun the command to resume ({path})"));
                 }
             }
             Err(error)

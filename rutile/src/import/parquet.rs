@@ -1,4 +1,4 @@
-//! Tables as Parquet: columns become lines of LOAD DATA.
+//! Parquet import: converts record batches to LOAD DATA lines.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -19,14 +19,19 @@ use super::{Import, fields};
 use crate::error::{Error, Result};
 use crate::remote::{quoted, refused};
 
-/// Rows that are read together.
+/// Number of rows per record batch.
 const BATCH_ROWS: usize = 4096;
 
 /// Loads a table from its files.
+///
+/// # Errors
+///
+/// Fails if a file cannot be read or has nested columns, the table does not exist or the server rejects the
+/// rows.
 pub async fn load(import: &Import, name: TableName, files: &[PathBuf]) -> Result<()> {
     let columns = names(&open(&files[0])?.1);
     let mut conn = import.server.connect(&name.database).await?;
-    // Moments are written in UTC.
+    // Timestamps are written in UTC.
     conn.query_drop("SET time_zone = '+00:00'").await.map_err(|error| refused(&error))?;
     let is_there: Option<u8> = conn
         .exec_first(
@@ -37,7 +42,7 @@ pub async fn load(import: &Import, name: TableName, files: &[PathBuf]) -> Result
         .map_err(|error| refused(&error))?;
     if is_there.is_none() {
         let definition = definition(&name, &open(&files[0])?.1);
-        return Err(Error::Import(format!("there is no table {name}; this one would fit:\n{definition}")));
+        return Err(Error::Import(format!("there is no table {name}; this definition matches the file:\n{definition}")));
     }
     let (mut load, forms) = begin(import, conn, name, columns.clone()).await?;
     for path in files {
@@ -90,7 +95,7 @@ fn open(path: &Path) -> Result<(Builder, Schema)> {
     match nested {
         None => Ok((builder, schema)),
         Some(field) => Err(Error::Import(format!(
-            "{}: column {} has values of several parts ({}), which no column of a table takes; write it as JSON text",
+            "{}: column {} has a nested type ({}), which is not supported; export it as JSON text",
             path.display(),
             field.name(),
             field.data_type()
@@ -102,7 +107,7 @@ fn names(schema: &Schema) -> Vec<String> {
     schema.fields().iter().map(|field| field.name().clone()).collect()
 }
 
-/// Where a file has the columns.
+/// Returns the position of each column in the file's schema.
 fn places(columns: &[String], schema: &Schema, path: &Path) -> Result<Vec<usize>> {
     let place = |column: &String| {
         schema.index_of(column).map_err(|_| {
@@ -114,7 +119,7 @@ fn places(columns: &[String], schema: &Schema, path: &Path) -> Result<Vec<usize>
 
 type Texts = std::result::Result<LargeBinaryArray, ArrowError>;
 
-/// A column's values as they are written in a line.
+/// Converts a column's values to the bytes that are written to a line.
 fn texts(array: &ArrayRef, form: Form) -> Texts {
     let ty = array.data_type();
     if form == Form::Bits && (ty.is_integer() || *ty == DataType::Boolean) {
@@ -155,7 +160,7 @@ fn line(arrays: &[LargeBinaryArray], forms: &[Form], row: usize, line: &mut Vec<
     line.push(b'\n');
 }
 
-/// A table that takes the rows.
+/// Suggests a CREATE TABLE statement that fits the file's schema.
 fn definition(name: &TableName, schema: &Schema) -> String {
     let columns = schema.fields().iter().map(|field| {
         let not_null = if field.is_nullable() { "" } else { " NOT NULL" };

@@ -1,4 +1,4 @@
-//! How far an import is, on the terminal.
+//! Import progress reporting, to stderr and to the cluster.
 
 use std::io::{IsTerminal, Write};
 use std::sync::Arc;
@@ -11,9 +11,9 @@ use crate::error::Result;
 use crate::remote::{Server, literal};
 
 const WIDTH: u64 = 30;
-/// A terminal is told this often,
+/// Refresh interval when stderr is a terminal.
 const OFTEN: Duration = Duration::from_millis(250);
-/// and a file that takes the messages.
+/// Reporting interval when stderr is redirected.
 const SELDOM: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
@@ -24,12 +24,12 @@ struct Counts {
     ended: AtomicBool,
 }
 
-/// What has been read, shared by all who read.
+/// Progress counters, shared by all readers.
 #[derive(Clone, Default)]
 pub struct Progress(Arc<Counts>);
 
 impl Progress {
-    /// There is so much more to be read.
+    /// Adds to the total number of bytes to read.
     pub fn expect_bytes(&self, bytes: u64) {
         self.0.bytes_all.fetch_add(bytes, Relaxed);
     }
@@ -42,17 +42,17 @@ impl Progress {
         self.0.rows.fetch_add(rows, Relaxed);
     }
 
-    /// Rows that are in their tables.
+    /// Returns the number of rows imported so far.
     pub fn rows(&self) -> u64 {
         self.0.rows.load(Relaxed)
     }
 
-    /// No more is shown.
+    /// Stops the progress display.
     pub fn end(&self) {
         self.0.ended.store(true, Relaxed);
     }
 
-    /// Shows it from now on.
+    /// Starts the progress display.
     pub fn show(&self) {
         let counts = Arc::clone(&self.0);
         let to_terminal = std::io::stderr().is_terminal();
@@ -72,7 +72,12 @@ impl Progress {
         });
     }
 
-    /// Tells the cluster how far `work` is, for its console. A server of another make refuses that, which does no harm.
+    /// Runs `work` while reporting its progress to the cluster, for the console. Servers other than Rutile
+    /// reject the reports, which is ignored.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the server is unreachable or `work` fails.
     pub async fn told<T>(
         &self,
         server: &Server,
@@ -103,7 +108,7 @@ impl Progress {
         tokio::join!(working, telling).0
     }
 
-    /// Prints a line of its own.
+    /// Prints a message on its own line, clearing the progress bar.
     pub fn say(&self, line: &str) {
         let clear = if std::io::stderr().is_terminal() { "\r\x1b[K" } else { "" };
         eprintln!("{clear}{line}");

@@ -1,4 +1,4 @@
-//! Runs a dump's statements one after the other; rows go to their tables beside that.
+//! Runs the statements of a MySQL dump in order. Rows are loaded concurrently on separate connections.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -14,35 +14,42 @@ use super::values::{Found, row};
 use crate::error::{Error, Result};
 use crate::remote::refused;
 
-/// One connection's statements.
+/// Runs a dump on one control connection.
 pub struct Script {
     import: Arc<Import>,
     control: Conn,
     load: Option<TableLoad>,
-    /// Tables whose rows have all been read.
+    /// Loads whose input has been read completely.
     ending: Ending,
 }
 
-/// What a statement does as far as it matters here.
+/// How the import treats a statement.
 enum Kind {
-    /// Makes or drops a table.
+    /// Creates or drops a table.
     Table(Vec<String>),
-    /// Needs no table that is being loaded.
+    /// Does not depend on any table that is being loaded.
     Setting,
-    /// Servers that load rows past transactions have no use for it.
+    /// Locks tables or toggles keys, which bulk loads do not need.
     Needless,
-    /// Not every server has such: it is left out then, with a word.
+    /// Not supported by every server. If it fails, it is skipped with a message.
     Optional(&'static str),
     Other,
 }
 
 impl Script {
+    /// # Errors
+    ///
+    /// Fails if the control connection cannot be opened.
     pub async fn new(import: &Arc<Import>, database: &str) -> Result<Script> {
         let control = import.server.connect(database).await?;
         Ok(Script { import: Arc::clone(import), control, load: None, ending: Ending::default() })
     }
 
     /// Runs a file.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file cannot be read or parsed, or a statement fails.
     pub async fn run(&mut self, path: &Path) -> Result<()> {
         let mut text = Text::open(path, &self.import.progress)?;
         loop {
@@ -57,7 +64,11 @@ impl Script {
         }
     }
 
-    /// Waits until all rows are in.
+    /// Waits for all loads to finish.
+    ///
+    /// # Errors
+    ///
+    /// Returns the error of the first load that failed.
     pub async fn finish(mut self) -> Result<()> {
         self.end_load().await?;
         self.ending.settle(0).await?;
@@ -72,7 +83,7 @@ impl Script {
                 self.end_load().await?;
                 self.ending.settle(0).await?;
                 if let Err(error) = self.control.query_drop(statement).await {
-                    self.import.progress.say(&format!("left out {what}: {}", refused(&error)));
+                    self.import.progress.say(&format!("skipped {what}: {}", refused(&error)));
                 }
                 return Ok(());
             }
@@ -106,7 +117,7 @@ impl Script {
         Ok(TableName { database, table })
     }
 
-    /// The rows of an INSERT.
+    /// Loads the rows of an INSERT or REPLACE statement.
     async fn rows(
         &mut self,
         text: &mut Text,
@@ -138,13 +149,13 @@ impl Script {
             }
             text.advance(done);
             if load.lines.len() >= CHUNK_BYTES && !load.send().await {
-                // Why, it tells at its end.
-                return self.end_load().await.and(Err(Error::Import("the server has ended the load".into())));
+                // Finishing the load reports the actual error.
+                return self.end_load().await.and(Err(Error::Import("the server aborted the load".into())));
             }
             match found {
                 Found::Row(_) => {}
                 Found::LastRow(_) => return Ok(()),
-                Found::TooShort if text.is_whole() => return Err(text.error("the rows have no end")),
+                Found::TooShort if text.is_whole() => return Err(text.error("unexpected end of file in an INSERT statement")),
                 Found::TooShort => text.fill()?,
                 Found::Other => {
                     let columns: Vec<_> =
@@ -161,7 +172,7 @@ impl Script {
     }
 
     async fn begin_load(&mut self, name: TableName, mut columns: Vec<String>, replaces: bool) -> Result<()> {
-        // Room for one more.
+        // Wait for a free job slot.
         self.ending.settle(self.import.jobs.saturating_sub(1)).await?;
         let (mut conn, charset) = beside(&mut self.control, &self.import.server, &name.database).await?;
         let forms = forms_of(&mut conn, &name, &mut columns).await?;
@@ -170,7 +181,7 @@ impl Script {
         Ok(())
     }
 
-    /// The table's rows have all been read: they come in while others are read.
+    /// Ends the current table's input. Its load finishes in the background.
     async fn end_load(&mut self) -> Result<()> {
         let Some(load) = self.load.take() else { return Ok(()) };
         let import = Arc::clone(&self.import);

@@ -1,4 +1,4 @@
-//! What there is to be read: dumps of one file, folders of mydumper, tables as CSV.
+//! Discovers the files to import: single-file dumps, mydumper directories, and CSV or Parquet tables.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -8,24 +8,29 @@ use super::load::TableName;
 use crate::cli::ImportArgs;
 use crate::error::{Error, Result};
 
-/// Files in the order in which they are needed.
+/// Source files, grouped in the order in which they are imported.
 #[derive(Debug, Default)]
 pub struct Sources {
-    /// Databases and tables, each with the database that it is in: one after the other.
+    /// Database and table definitions, each with its database. They run sequentially.
     pub first: Vec<(String, PathBuf)>,
-    /// Files that each have all of a database or server.
+    /// Files that each contain a whole database or server.
     pub dumps: Vec<PathBuf>,
-    /// Rows by table, as statements.
+    /// INSERT statement files by table.
     pub rows: BTreeMap<TableName, Vec<PathBuf>>,
-    /// Rows by table, as fields.
+    /// CSV files by table.
     pub fields: BTreeMap<TableName, Vec<PathBuf>>,
-    /// Rows by table, as columns.
+    /// Parquet files by table.
     pub columns: BTreeMap<TableName, Vec<PathBuf>>,
-    /// Views, triggers, routines.
+    /// Views, triggers and routines, which run last.
     pub last: Vec<(String, PathBuf)>,
 }
 
 impl Sources {
+    /// Collects and classifies the files named on the command line.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a path is unreadable or has an unsupported type, its table is unknown, or there are no files.
     pub fn find(args: &ImportArgs) -> Result<Sources> {
         let mut found = Sources::default();
         for path in &args.sources {
@@ -71,7 +76,7 @@ impl Sources {
                     (None, Some(database)) => (database.clone(), table.to_owned()),
                     (None, None) => {
                         return Err(Error::Import(format!(
-                            "{}: into which table? Say --database, or --table database.table",
+                            "{}: unknown target table; pass --database or --table database.table",
                             path.display()
                         )));
                     }
@@ -81,14 +86,14 @@ impl Sources {
             }
             "lz4" | "bz2" | "xz" | "zip" => {
                 let message = format!(
-                    "{} is packed in a way not known here (gz and zst are); unpack it",
+                    "{} uses an unsupported compression (gz and zst are supported); decompress it",
                     path.display()
                 );
                 return Err(Error::Import(message));
             }
             "sql" if !in_folder => self.dumps.push(path.to_owned()),
             "sql" => self.add_of_folder(stem, path),
-            // mydumper's own notes stand beside its files.
+            // Ignore mydumper's metadata files.
             _ if in_folder => {}
             _ => {
                 let message =
@@ -99,7 +104,8 @@ impl Sources {
         Ok(())
     }
 
-    /// `db.table.00000.sql`, `db.table-schema.sql`, `db-schema-create.sql` and the like.
+    /// Classifies a mydumper file such as `db.table.00000.sql`, `db.table-schema.sql` or
+    /// `db-schema-create.sql`.
     fn add_of_folder(&mut self, stem: &str, path: &Path) {
         let path = path.to_owned();
         let (what, kind) = stem.split_once("-schema").unwrap_or((stem, "rows"));
@@ -110,7 +116,7 @@ impl Sources {
                 self.rows.entry(TableName { database, table }).or_default().push(path);
             }
             ("rows", None) => self.dumps.push(path),
-            // No database is there yet.
+            // The database does not exist yet.
             ("-create", _) => self.first.push((String::new(), path)),
             ("", _) => self.first.push((database, path)),
             _ => self.last.push((database, path)),

@@ -1,4 +1,5 @@
-//! A dump's statements, read piece by piece: files are larger than memory, and so may statements be.
+//! Streaming reader for the statements of a MySQL dump. Files, and even single statements, may be larger than
+//! memory.
 
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -9,10 +10,10 @@ use super::file::{self, unreadable};
 use super::progress::Progress;
 use crate::error::{Error, Result};
 
-/// Bytes that are read at a time.
+/// Number of bytes read at a time.
 const PIECE_BYTES: usize = 4 << 20;
 
-/// A place in a file that messages name.
+/// A file and line, for error messages.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Place {
     pub path: PathBuf,
@@ -25,25 +26,25 @@ impl std::fmt::Display for Place {
     }
 }
 
-/// A file of SQL text.
+/// A streaming reader over a SQL file.
 pub struct Text {
     path: PathBuf,
     file: Box<dyn Read + Send>,
     buffer: Vec<u8>,
-    /// What is done with of the buffer.
+    /// Number of bytes of the buffer that have been consumed.
     at: usize,
-    /// The line of `at`.
+    /// Line number at `at`.
     line: u64,
-    /// Where the statement begins that was read last.
+    /// Line on which the last statement started.
     statement_line: u64,
     ended: bool,
-    /// What ends a statement; the client's own command DELIMITER changes it.
+    /// Statement delimiter, which the client command DELIMITER changes.
     delimiter: Vec<u8>,
 }
 
-/// What comes next in a text.
+/// The next item in a SQL file.
 pub enum Next {
-    /// `INSERT INTO table [(columns)] VALUES`: its rows follow.
+    /// The head of `INSERT INTO table [(columns)] VALUES`. Its rows follow.
     Rows {
         table: Vec<String>,
         columns: Vec<String>,
@@ -55,35 +56,42 @@ pub enum Next {
 }
 
 impl Text {
+    /// # Errors
+    ///
+    /// Fails if the file cannot be opened.
     pub fn open(path: &Path, progress: &Progress) -> Result<Text> {
         let file = file::open(path, progress).map_err(|error| unreadable(path, &error))?;
         let (path, buffer, delimiter) = (path.to_owned(), Vec::new(), b";".to_vec());
         Ok(Text { path, file, buffer, at: 0, line: 1, statement_line: 1, ended: false, delimiter })
     }
 
-    /// Where the statement begins that was read last.
+    /// Returns the location at which the last statement started.
     pub fn place(&self) -> Place {
         Place { path: self.path.clone(), line: self.statement_line }
     }
 
-    /// What was read and is not done with.
+    /// Returns the buffered bytes that have not been consumed.
     pub fn rest(&self) -> &[u8] {
         &self.buffer[self.at..]
     }
 
-    /// Whether there is nothing behind [`Text::rest`].
+    /// Returns whether the end of the file has been reached, so that nothing follows `rest`.
     pub fn is_whole(&self) -> bool {
         self.ended
     }
 
-    /// Is done with so many bytes more.
+    /// Consumes `bytes` bytes.
     pub fn advance(&mut self, bytes: usize) {
         let done = &self.buffer[self.at..self.at + bytes];
         self.line += done.iter().filter(|byte| **byte == b'\n').count() as u64;
         self.at += bytes;
     }
 
-    /// Reads more behind the rest.
+    /// Reads more data into the buffer.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file cannot be read.
     pub fn fill(&mut self) -> Result<()> {
         self.buffer.drain(..std::mem::take(&mut self.at));
         let before = self.buffer.len();
@@ -93,12 +101,12 @@ impl Text {
         Ok(())
     }
 
-    /// An error at this place.
+    /// Returns an error at the current statement's location.
     pub fn error(&self, message: impl std::fmt::Display) -> Error {
         Error::Import(format!("{}: {message}", self.place()))
     }
 
-    /// What went wrong with the statement that was read last.
+    /// Adds the current statement's location to an error that has none.
     pub fn placed(&self, error: Error) -> Error {
         match error {
             Error::Import(message) if !message.contains(&*self.path.to_string_lossy()) => self.error(message),
@@ -106,7 +114,7 @@ impl Text {
         }
     }
 
-    /// Does something with the rest, again with more of it as long as it is not enough.
+    /// Calls `find` on the buffer, reading more data and retrying until it succeeds or the file ends.
     fn with_enough<T>(&mut self, mut find: impl FnMut(&Text) -> Option<T>) -> Result<Option<T>> {
         loop {
             match find(self) {
@@ -116,7 +124,11 @@ impl Text {
         }
     }
 
-    /// The next statement, or the rows that begin.
+    /// Returns the next statement, or the head of an INSERT.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file cannot be read or a DELIMITER command is malformed.
     pub fn next(&mut self) -> Result<Next> {
         loop {
             self.skip_blanks()?;
@@ -144,7 +156,11 @@ impl Text {
         }
     }
 
-    /// What is left of a statement, without its delimiter.
+    /// Consumes the rest of the statement and returns it without its delimiter.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file cannot be read.
     pub fn take_statement(&mut self) -> Result<Vec<u8>> {
         let end = self.with_enough(Text::end_of_statement)?;
         let (end, length) = end.unwrap_or((self.rest().len(), self.rest().len()));
@@ -157,7 +173,7 @@ impl Text {
         loop {
             let blank = self.rest().iter().take_while(|byte| byte.is_ascii_whitespace()).count();
             self.advance(blank);
-            // Comments of their own are no part of the next statement, so that its line is right.
+            // Skip standalone comments, so that the next statement gets the correct line number.
             let rest = self.rest();
             if rest.starts_with(b"--") || rest.starts_with(b"#") {
                 let line = rest.iter().position(|byte| *byte == b'\n');
@@ -174,7 +190,7 @@ impl Text {
         }
     }
 
-    /// `DELIMITER ;;`
+    /// Handles a command such as `DELIMITER ;;`.
     fn change_delimiter(&mut self) -> Result<()> {
         let line = self.with_enough(|text| text.rest().iter().position(|byte| *byte == b'\n'))?;
         let end = line.unwrap_or(self.rest().len());
@@ -187,7 +203,7 @@ impl Text {
         Ok(())
     }
 
-    /// Where the statement ends, and what follows it begins.
+    /// Returns the offsets at which the statement ends and the next one starts.
     fn end_of_statement(&self) -> Option<(usize, usize)> {
         let mut tokens = self.tokens(0);
         loop {
@@ -202,7 +218,8 @@ impl Text {
         }
     }
 
-    /// `None`: more is to be read. `Some(None)`: that is another statement.
+    /// Parses the head of an INSERT. Returns `None` if more input is needed, and `Some(None)` for any other
+    /// statement.
     fn rows(&self) -> Option<Option<(Next, usize)>> {
         let mut tokens = self.tokens(0);
         let word = |tokens: &Tokens<'_>, token: Token, text: &str| {
@@ -235,14 +252,14 @@ impl Text {
         }
     }
 
-    /// The tokens of the rest from a position on.
+    /// Returns the tokens of the buffered text, starting at offset `from`.
     pub fn tokens(&self, from: usize) -> Tokens<'_> {
         let lexer = Lexer::new(self.rest(), false, true).starting_at(from);
         Tokens { lexer, text: self.rest(), whole: self.ended }
     }
 }
 
-/// Tokens of a text of which more may come.
+/// Tokens of a text that may be incomplete.
 pub struct Tokens<'a> {
     lexer: Lexer<'a>,
     text: &'a [u8],
@@ -250,15 +267,15 @@ pub struct Tokens<'a> {
 }
 
 impl<'a> Tokens<'a> {
-    /// The next token and where it ends; `None` if it may go on in what is not read yet.
+    /// Returns the next token and its end offset, or `None` if the token may continue in unread input.
     pub fn take_whole(&mut self) -> Option<(Token, usize)> {
         let token = self.lexer.next_token();
-        // A character behind it may belong to it: a doubled quote, a digit.
+        // The following character may still belong to the token, such as a doubled quote or a digit.
         let is_cut = !self.whole && token.end + 1 >= self.text.len();
         (!is_cut).then_some((token, token.end))
     }
 
-    /// Its text.
+    /// Returns the token's text.
     pub fn text(&self, token: Token) -> &'a [u8] {
         &self.text[token.start..token.end]
     }

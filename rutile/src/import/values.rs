@@ -1,19 +1,19 @@
-//! Rows of `INSERT … VALUES` as lines of LOAD DATA.
+//! Converts the rows of `INSERT … VALUES` to LOAD DATA lines.
 
 use rutile_parser::lexer::{Tok, unescape};
 
 use super::text::Tokens;
 
-/// How a column's values are sent.
+/// The encoding in which a column's values are sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Form {
-    /// As they are.
+    /// Sent as escaped text.
     Text,
-    /// The same, of JSON.
+    /// JSON, sent as escaped text.
     Document,
-    /// Bytes, as hexadecimal digits.
+    /// Binary data, sent as hexadecimal.
     Bytes,
-    /// Bits, the same without leading zeros.
+    /// BIT values, sent as hexadecimal without leading zero bytes.
     Bits,
 }
 
@@ -23,20 +23,20 @@ impl Form {
     }
 }
 
-/// What one look at the text has found.
+/// The result of parsing one row.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Found {
-    /// A row that ends here; another one follows.
+    /// A row that ends at this offset and is followed by another.
     Row(usize),
-    /// The last row of the statement, which ends here.
+    /// The last row of the statement, which ends at this offset.
     LastRow(usize),
-    /// There is more to a value than a constant, or to the statement than rows.
+    /// A value is not a constant, or the statement has more than a list of rows.
     Other,
-    /// More of the text is to be read.
+    /// More input is needed.
     TooShort,
 }
 
-/// Appends the line of the row that begins at the tokens.
+/// Parses the next row and appends it to `line`.
 pub fn row(tokens: &mut Tokens<'_>, forms: &[Form], line: &mut Vec<u8>) -> Found {
     let begun = line.len();
     let found = try_row(tokens, forms, line).unwrap_or(Found::TooShort);
@@ -71,7 +71,7 @@ fn try_row(tokens: &mut Tokens<'_>, forms: &[Form], line: &mut Vec<u8>) -> Optio
     })
 }
 
-/// False: that is no constant.
+/// Parses a value and appends it. Returns `Some(false)` if it is not a constant.
 fn value(tokens: &mut Tokens<'_>, form: Form, line: &mut Vec<u8>) -> Option<bool> {
     let (mut token, _) = tokens.take_whole()?;
     let text = tokens.text(token);
@@ -126,7 +126,7 @@ fn value(tokens: &mut Tokens<'_>, form: Form, line: &mut Vec<u8>) -> Option<bool
     Some(true)
 }
 
-/// `CONVERT('text' USING utf8mb4)`, as mydumper has documents.
+/// Parses `CONVERT('text' USING utf8mb4)`, which mydumper writes for JSON.
 fn converted(tokens: &mut Tokens<'_>, form: Form, line: &mut Vec<u8>) -> Option<bool> {
     let (open, _) = tokens.take_whole()?;
     if open.kind != Tok::LParen || !value(tokens, form, line)? {
@@ -139,7 +139,7 @@ fn converted(tokens: &mut Tokens<'_>, form: Form, line: &mut Vec<u8>) -> Option<
     Some(is_using && is_utf8 && tokens.take_whole()?.0.kind == Tok::RParen)
 }
 
-/// The bytes of a literal of hexadecimal or binary digits.
+/// Decodes the hexadecimal or binary digits of a literal.
 fn of_digits(digits: &[u8], radix: u32) -> Vec<u8> {
     let per_byte = if radix == 16 { 2 } else { 8 };
     let value = |digit: &u8| char::from(*digit).to_digit(radix).unwrap_or(0);
@@ -149,12 +149,12 @@ fn of_digits(digits: &[u8], radix: u32) -> Vec<u8> {
     bytes
 }
 
-/// Whether LOAD DATA reads a byte as something else.
+/// Returns whether LOAD DATA requires this byte to be escaped.
 fn is_special(byte: u8) -> bool {
     matches!(byte, b'\\' | b'\t' | b'\n')
 }
 
-/// Appends a value as LOAD DATA reads it.
+/// Appends a value in the encoding that LOAD DATA expects.
 pub fn put(bytes: &[u8], form: Form, line: &mut Vec<u8>) {
     const DIGITS: &[u8; 16] = b"0123456789ABCDEF";
     match form {

@@ -1,5 +1,5 @@
-//! A network that breaks: a proxy before the store cuts connections in the middle of requests and answers. A commit
-//! answers what is true, or that it does not know; reads are repeated.
+//! Network faults: a proxy in front of the store cuts connections in the middle of requests and responses. A
+//! commit reports the true result or that it is undetermined, and reads are retried.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -18,11 +18,11 @@ enum Direction {
     Answers,
 }
 
-/// When to cut, once.
+/// A pending, one-time connection cut.
 #[derive(Clone, Copy, Debug)]
 struct Cut {
     direction: Direction,
-    /// So many chunks of this direction still pass.
+    /// Number of chunks in this direction to forward before cutting.
     chunks_left: usize,
 }
 
@@ -32,14 +32,14 @@ struct State {
     cuts: usize,
 }
 
-/// Passes everything on to a store until it is told to cut.
+/// A TCP proxy to a store that can be armed to cut a connection.
 #[derive(Clone)]
 struct Proxy {
     addr: SocketAddr,
     state: Shared,
 }
 
-/// What the proxy's tasks and the test share.
+/// State shared by the proxy's tasks and the test.
 #[derive(Clone, Default)]
 struct Shared(Arc<Mutex<State>>);
 
@@ -66,7 +66,7 @@ impl Proxy {
         self.state.lock().cut = Some(Cut { direction, chunks_left });
     }
 
-    /// Whether it has cut since it was armed.
+    /// Disarms the proxy. Returns whether it has cut a connection since it was armed.
     fn disarm(&self) -> bool {
         self.state.lock().cut.take().is_none()
     }
@@ -77,7 +77,7 @@ impl Proxy {
 }
 
 impl State {
-    /// Whether the connection is cut instead of passing a chunk on.
+    /// Returns whether to cut the connection instead of forwarding a chunk.
     fn strikes(&mut self, direction: Direction) -> bool {
         let Some(cut) = self.cut.as_mut().filter(|cut| cut.direction == direction) else { return false };
         if cut.chunks_left > 0 {
@@ -111,7 +111,7 @@ async fn pass(mut client: TcpStream, store: SocketAddr, state: Shared) -> std::i
     }
 }
 
-/// A playground whose store is known under the proxy's address.
+/// Starts a proxy and registers its address in PD as the store's.
 async fn behind_proxy(playground: &rutile::playground::Playground) -> Proxy {
     let proxy = Proxy::start(playground.addresses().kv[0]).await;
     let pd = format!("http://{}", playground.addresses().pd);
@@ -134,7 +134,7 @@ struct Scenario {
     keys: Vec<Bytes>,
 }
 
-/// One phase, async commit, two phases, and locks before them.
+/// Returns scenarios for 1PC, async commit and 2PC, with and without pessimistic locks.
 async fn scenarios(client: &Client) -> Vec<Scenario> {
     let autocommit = TxnOptions { autocommit: true, ..optimistic() };
     let all = [
@@ -156,7 +156,7 @@ async fn scenarios(client: &Client) -> Vec<Scenario> {
     scenarios
 }
 
-/// Adds 1 to the number under every key.
+/// Increments the number stored under every key.
 async fn add_one(client: &Client, options: TxnOptions, keys: &[Bytes]) -> Result<(), Error> {
     let txn = client.begin(options).await?;
     if txn.mode() == rutile_client::TxnMode::Pessimistic {
@@ -170,7 +170,7 @@ async fn add_one(client: &Client, options: TxnOptions, keys: &[Bytes]) -> Result
     txn.commit().await.map(drop)
 }
 
-/// The one number under all keys.
+/// Returns the number stored under the keys, asserting that all are equal.
 async fn number(client: &Client, keys: &[Bytes], case: &str) -> u64 {
     let view = client.snapshot(client.timestamp().await.unwrap());
     let found = view.batch_get(keys.to_vec()).await.unwrap();
@@ -237,7 +237,7 @@ async fn reads_are_repeated() {
     playground.shutdown().await;
 }
 
-/// Many requests share the stream that breaks: each ends, and each with the truth.
+/// Many requests share the stream that breaks. Each one completes with a correct result.
 #[tokio::test(flavor = "multi_thread")]
 async fn everybody_on_a_broken_stream_goes_on() {
     let playground = playground(|_| ()).await;

@@ -1,4 +1,4 @@
-//! Old versions go away, and nobody who reads them notices.
+//! MVCC garbage collection removes old versions without affecting active readers.
 
 use crate::support::*;
 use bytes::Bytes;
@@ -10,7 +10,7 @@ use rutile_client::{
 use rutile_proto::kvrpcpb::{CommandPri, Mutation, MvccGetByKeyRequest, MvccInfo, Op, PrewriteRequest};
 use rutile_proto::tikvpb::tikv_client::TikvClient;
 
-/// A playground that keeps versions for one second.
+/// Starts a playground with a GC life time of one second.
 async fn forgetful() -> Playground {
     playground(|config| {
         config.sql.gc_life_time_seconds = 1;
@@ -19,7 +19,7 @@ async fn forgetful() -> Playground {
     .await
 }
 
-/// Everything the store has under a key.
+/// Returns the lock and all versions of a key.
 async fn versions(playground: &Playground, key: &Bytes) -> MvccInfo {
     let (region, _) = playground.client().regions(&KeyRange::point(key)).await.unwrap().swap_remove(0);
     let mut store = TikvClient::connect(format!("http://{}", playground.addresses().kv[0])).await.unwrap();
@@ -60,12 +60,12 @@ async fn old_versions_go_away_and_reads_of_them_are_refused() {
     .await;
     assert_eq!(read(&client, &kept).await, Some("long ".repeat(190)));
     assert_eq!(read(&client, &removed).await, None);
-    // A late file would bring back what was deleted.
+    // Ingesting an SST file below the safe point would resurrect deleted data.
     let late = vec![KvPair { key: removed.clone(), value: "first".into() }];
     let refused = old.ingest(early, late, CommandPri::Normal).await.unwrap_err();
     assert!(refused.to_string().contains("safe point"), "{refused}");
 
-    // A client of another process, which told nobody that it reads there.
+    // A client in another process, whose snapshot does not hold back the safe point.
     let view = old.snapshot(early);
     let refused = view.get(&kept).await;
     assert!(
@@ -105,7 +105,8 @@ async fn open_transactions_and_snapshots_hold_the_safe_point_back() {
     playground.shutdown().await;
 }
 
-/// Another process's transaction is known by its locks alone: as long as it keeps them alive, it is not in the way.
+/// GC knows another process's transaction only by its locks, and leaves it alone as long as it keeps them
+/// alive.
 #[tokio::test(flavor = "multi_thread")]
 async fn living_locks_hold_the_safe_point_back_and_dead_ones_are_finished() {
     let playground = forgetful().await;
@@ -116,7 +117,7 @@ async fn living_locks_hold_the_safe_point_back_and_dead_ones_are_finished() {
     let start_ts = txn.start_ts().await.unwrap();
     prewrite_and_vanish(&playground, &other, &dead).await;
     assert!(versions(&playground, &dead).await.lock.is_some());
-    until("the lock of a dead transaction is finished by nobody but the collector", || async {
+    until("GC resolves the lock of a dead transaction", || async {
         versions(&playground, &dead).await.lock.is_none()
     })
     .await;
@@ -155,7 +156,7 @@ async fn prewrite_and_vanish(playground: &Playground, client: &Client, key: &Byt
     assert!(matches!(answer, StoreResponse::Prewrite(answer) if answer.errors.is_empty()));
 }
 
-/// Writers, readers at their snapshots, and splits, while versions are removed all the time.
+/// Runs writers, snapshot readers and splits while GC continuously removes versions.
 #[tokio::test(flavor = "multi_thread")]
 async fn readers_never_miss_a_version() {
     let playground = forgetful().await;

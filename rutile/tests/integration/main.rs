@@ -1,4 +1,4 @@
-//! A whole cluster in this process, and clients of its key-value store over both transports.
+//! Tests of an in-process cluster through the KV client, over both the local and the gRPC transport.
 
 mod faults;
 mod gc;

@@ -1,4 +1,4 @@
-//! Three stores in one process: reads of followers and of the past, deadlocks over stores.
+//! Three in-process stores: follower reads, stale reads and cross-store deadlocks.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use rutile_client::{Client, Error, KeyRange, LockOptions, ReadFrom, ScanOptions,
 use rutile_kv::config::Span;
 use rutile_proto::metapb::PeerRole;
 
-/// Regions with three replicas each.
+/// Starts a playground with three stores and waits until every region has three replicas.
 async fn three_stores() -> Playground {
     let playground = playground(|config| {
         config.stores = 3;
@@ -30,7 +30,7 @@ async fn three_stores() -> Playground {
     playground
 }
 
-/// Hands the leadership of a key's region to another store than `not`, and tells to which.
+/// Makes sure that a key's region is led by a store other than `not`, and returns that store.
 async fn led_elsewhere(playground: &Playground, key: &Bytes, not: Option<u64>) -> u64 {
     let operators = format!("http://{}/pd/api/v1/operators", playground.addresses().pd);
     let begun = std::time::Instant::now();
@@ -41,7 +41,7 @@ async fn led_elsewhere(playground: &Playground, key: &Bytes, not: Option<u64>) -
         if Some(leader) != not {
             return leader;
         }
-        assert!(begun.elapsed() < Duration::from_secs(60), "the region of {key:?} stays where it is");
+        assert!(begun.elapsed() < Duration::from_secs(60), "the region of {key:?} did not change its leader");
         let to = region.peers().iter().find(|peer| peer.store_id != leader).unwrap().store_id;
         let body =
             format!(r#"{{"name": "transfer-leader", "region_id": {}, "to_store_id": {to}}}"#, region.id());
@@ -50,13 +50,13 @@ async fn led_elsewhere(playground: &Playground, key: &Bytes, not: Option<u64>) -
     }
 }
 
-/// The store that leads a key's region, as the placement driver knows it.
+/// Returns the store that leads a key's region, according to PD.
 async fn leader_of(playground: &Playground, key: &Bytes) -> u64 {
     let client = grpc_client(playground).await;
     client.regions(&KeyRange::point(key)).await.unwrap()[0].0.leader().store_id
 }
 
-/// Two transactions that have locked a key each lock the other's; what came of it.
+/// Runs two transactions that each lock one key and then the other's. Returns both results.
 async fn cross(
     client: &Client,
     a: &Bytes,
@@ -69,7 +69,7 @@ async fn cross(
     second.lock_keys(vec![b.clone()], lock).await.unwrap();
     let wants = |txn: rutile_client::Transaction, key: Bytes| async move {
         let result = txn.lock_keys(vec![key], lock).await.map(drop);
-        // The other one goes on.
+        // Roll back, so that the other transaction can proceed.
         txn.rollback().await.unwrap();
         result
     };
@@ -85,7 +85,7 @@ async fn post(url: &str, body: &str) {
         body.len()
     );
     stream.write_all(request.as_bytes()).await.unwrap();
-    // An operator that is there already is as good.
+    // Ignore the response, since an already running operator is fine too.
     stream.read_to_end(&mut Vec::new()).await.unwrap();
 }
 
@@ -135,7 +135,7 @@ async fn expect(client: &Client, ts: Timestamp, from: ReadFrom, keys: &[Bytes], 
     }
 }
 
-/// Values of which few fit into an answer.
+/// Uses values so large that only a few fit into one response.
 #[tokio::test(flavor = "multi_thread")]
 async fn large_values_come_in_several_answers() {
     let playground = three_stores().await;
@@ -177,10 +177,10 @@ async fn a_deadlock_over_two_stores_is_told_to_one() {
             let told = told.filter(|r| matches!(r, Err(Error::Deadlock { .. }))).count();
             assert!(results.0.is_ok() || results.1.is_ok(), "{transport}: {results:?}");
             if told == 1 {
-                println!("{transport}: told after {:?}", begun.elapsed());
+                println!("{transport}: detected after {:?}", begun.elapsed());
                 break;
             }
-            // Locks in memory are lost with the leadership.
+            // In-memory pessimistic locks are lost when the leader changes.
             let now = (leader_of(&playground, &a).await, leader_of(&playground, &b).await);
             let moved = now != (first_store, second_store);
             assert!(moved && attempt < 10, "{transport}: {results:?}");

@@ -1,4 +1,4 @@
-//! What tests of whole clusters share: a playground in this process and clients of it over both transports.
+//! Shared support for cluster tests: an in-process playground and its clients over both transports.
 
 use std::time::{Duration, Instant};
 
@@ -7,17 +7,17 @@ use rutile::config::PlaygroundConfig;
 use rutile::playground::Playground;
 use rutile_client::{Client, KeyRange, Transaction, TxnMode, TxnOptions};
 
-/// How long a condition may take to come true.
+/// Time allowed for a condition to become true.
 const PATIENCE: Duration = Duration::from_secs(90);
 
-/// A playground on free ports with its data in a temporary folder.
+/// Starts a playground on free ports with a temporary data directory.
 pub async fn playground(adjust: impl FnOnce(&mut PlaygroundConfig)) -> Playground {
     let mut config = PlaygroundConfig::disposable();
     adjust(&mut config);
     Playground::start(config).await.unwrap()
 }
 
-/// A client by direct calls, and one over gRPC.
+/// Returns an in-process client and a gRPC client.
 pub async fn clients(playground: &Playground) -> [(&'static str, Client); 2] {
     [("in process", playground.client()), ("gRPC", grpc_client(playground).await)]
 }
@@ -55,7 +55,7 @@ pub async fn write(
     txn.commit().await.map(drop)
 }
 
-/// What a new transaction sees.
+/// Reads a key in a new transaction.
 pub async fn read(client: &Client, key: &Bytes) -> Option<String> {
     let txn: Transaction = client.begin(optimistic()).await.unwrap();
     let value = txn.get(key).await.unwrap();
@@ -71,13 +71,13 @@ pub async fn until<F: Future<Output = bool>>(what: &str, mut condition: impl FnM
     }
 }
 
-/// How many regions hold the keys with this prefix, asked afresh.
+/// Returns the number of regions that hold keys with this prefix, using an empty region cache.
 pub async fn regions(playground: &Playground, prefix: &str) -> usize {
     let fresh = grpc_client(playground).await;
     fresh.regions(&KeyRange::prefix(prefix.as_bytes())).await.unwrap().len()
 }
 
-/// A generator of numbers that look random, the same in every run.
+/// A deterministic pseudo-random number generator.
 pub struct Random(pub u64);
 
 impl Random {

@@ -1,4 +1,4 @@
-//! How many timestamps a client gets per second. A measurement: it prints, and asserts only that time goes forward.
+//! Benchmark of timestamp throughput. It prints the rates and asserts only that timestamps increase.
 
 use std::time::{Duration, Instant};
 
@@ -11,7 +11,7 @@ use tokio_stream::wrappers::ReceiverStream;
 const SPAN: Duration = Duration::from_secs(3);
 const CALLERS: [usize; 3] = [1, 16, 256];
 
-/// Runs `callers` tasks that ask again and again; prints answers and timestamps per second.
+/// Runs `callers` tasks in a closed loop and prints their combined rate.
 async fn measure<F: Future<Output = u64> + Send + 'static>(
     what: &str,
     callers: usize,
@@ -26,7 +26,7 @@ async fn measure<F: Future<Output = u64> + Send + 'static>(
     println!("{what}, {callers} callers: {:.0}/s", count as f64 / begun.elapsed().as_secs_f64());
 }
 
-#[ignore = "a measurement of some seconds"]
+#[ignore = "benchmark that takes several seconds"]
 #[tokio::test(flavor = "multi_thread")]
 async fn timestamps_per_second() {
     let playground = playground(|_| ()).await;

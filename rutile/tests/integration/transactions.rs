@@ -1,4 +1,4 @@
-//! Transactions of the client against a store, over both transports, while regions split under them.
+//! Client transactions against a store, over both transports, with concurrent region splits.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ fn kinds() -> [(&'static str, TxnOptions); 3] {
     [("optimistic", optimistic()), ("pessimistic", pessimistic()), ("autocommit", autocommit)]
 }
 
-/// One phase (one key, one region), async commit (several regions), two phases (too many keys for async commit).
+/// Covers 1PC (one key, one region), async commit (several regions) and 2PC (too many keys for async commit).
 #[tokio::test(flavor = "multi_thread")]
 async fn commits_of_every_size_are_read_by_everybody() {
     let playground = playground(|_| ()).await;
@@ -41,7 +41,7 @@ async fn commits_of_every_size_are_read_by_everybody() {
     playground.shutdown().await;
 }
 
-/// Each may get some of the keys first; none is to wait until its patience ends.
+/// Each commit may prewrite some of the keys first; none may block until its lock wait times out.
 #[tokio::test(flavor = "multi_thread")]
 async fn commits_over_several_regions_do_not_wait_for_each_other() {
     let playground = playground(|_| ()).await;
@@ -77,7 +77,7 @@ async fn conflicts_are_found() {
         assert!(matches!(first.commit().await, Err(Error::WriteConflict { .. })), "{transport}");
         assert_eq!(read(&client, &k).await.as_deref(), Some("second"));
 
-        // A key that an optimistic transaction only locked is checked as well.
+        // A key that an optimistic transaction only locked is also checked for conflicts.
         let first = client.begin(optimistic()).await.unwrap();
         first.lock_keys(vec![k.clone()], LockOptions::default()).await.unwrap();
         first.put(key(transport, 1), "skewed").unwrap();
@@ -85,7 +85,8 @@ async fn conflicts_are_found() {
         assert!(matches!(first.commit().await, Err(Error::WriteConflict { .. })), "{transport}");
         assert_eq!(read(&client, &key(transport, 1)).await, None);
 
-        // A pessimistic lock sees what was committed after its transaction began, or says so.
+        // A pessimistic lock either sees commits made after its transaction began or reports a write
+        // conflict.
         let txn = client.begin(pessimistic()).await.unwrap();
         write(&client, optimistic(), std::slice::from_ref(&k), "fourth").await.unwrap();
         let strict = LockOptions { refresh_on_conflict: false, ..LockOptions::default() };
@@ -99,7 +100,7 @@ async fn conflicts_are_found() {
         txn.commit().await.unwrap();
         assert_eq!(read(&client, &k).await.as_deref(), Some("fifth"));
 
-        // An insert of what exists, in both modes.
+        // Inserting an existing key fails in both modes.
         let txn = client.begin(optimistic()).await.unwrap();
         txn.insert(k.clone(), "again").unwrap();
         assert!(matches!(txn.commit().await, Err(Error::AlreadyExists { .. })), "{transport}");
@@ -124,12 +125,12 @@ async fn waiting_for_locks_ends() {
         let wait = |wait| LockOptions { wait, ..LockOptions::default() };
         let refused = other.lock_keys(vec![k.clone()], wait(LockWait::NoWait)).await;
         assert!(matches!(refused, Err(Error::LockNoWait { .. })), "{transport}: {refused:?}");
-        // Longer than one wait in the store.
+        // The timeout is longer than a single wait in the store.
         let begun = std::time::Instant::now();
         let refused = other.lock_keys(vec![k.clone()], wait(LockWait::TimeoutMs(1300))).await;
         assert!(matches!(refused, Err(Error::LockWaitTimeout { .. })), "{transport}: {refused:?}");
         assert!((1300..5000).contains(&begun.elapsed().as_millis()), "{transport}: {:?}", begun.elapsed());
-        // It is woken once the holder is gone; a reader never waits for a pessimistic lock.
+        // The waiter wakes when the holder finishes. Readers never wait for a pessimistic lock.
         assert_eq!(read(&client, &k).await, None);
         let waiting = tokio::spawn({
             let (other, k) = (other.clone(), k.clone());
@@ -143,7 +144,8 @@ async fn waiting_for_locks_ends() {
     playground.shutdown().await;
 }
 
-/// Rows that refer to one parent are inserted side by side; whoever wants to change the parent waits for all of them.
+/// Child rows of one parent can be inserted concurrently; a transaction that updates the parent waits for all
+/// of them.
 #[tokio::test(flavor = "multi_thread")]
 async fn shared_locks_keep_a_key_as_it_is() {
     let playground = playground(|_| ()).await;
@@ -180,7 +182,7 @@ async fn shared_locks_keep_a_key_as_it_is() {
         assert_eq!(read(&client, &parent).await.as_deref(), Some("changed"));
         assert_eq!(read(&client, &key(transport, 2)).await.as_deref(), Some("child"));
 
-        // A holder that is alone takes the lock for itself.
+        // The only holder of a shared lock can upgrade it to an exclusive lock.
         let holder = client.begin(pessimistic()).await.unwrap();
         holder.lock_keys(vec![parent.clone()], shared).await.unwrap();
         holder.lock_keys(vec![parent.clone()], LockOptions::default()).await.unwrap();
@@ -194,7 +196,7 @@ async fn shared_locks_keep_a_key_as_it_is() {
     playground.shutdown().await;
 }
 
-/// As workers do who take jobs from one table.
+/// `SKIP LOCKED`, as used by workers that take jobs from a queue table.
 #[tokio::test(flavor = "multi_thread")]
 async fn locked_keys_are_skipped() {
     let playground = playground(|_| ()).await;
@@ -225,7 +227,7 @@ async fn locked_keys_are_skipped() {
     playground.shutdown().await;
 }
 
-/// A commit that waits for others longer than its locks would live without a sign of it.
+/// The commit waits for another transaction for longer than its lock TTL, so it depends on heartbeats.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_long_commit_is_not_rolled_back() {
     let playground = playground(|_| ()).await;
@@ -238,7 +240,7 @@ async fn a_long_commit_is_not_rolled_back() {
         let (client, keys) = (client.clone(), [a.clone(), b.clone()]);
         async move { write(&client, optimistic(), &keys, "late").await }
     });
-    // Those who meet the lock that is there already roll back what has expired.
+    // These transactions hit the prewritten lock and would roll it back if it expired.
     let impatient = tokio::spawn({
         let (client, a) = (client.clone(), a.clone());
         async move {
@@ -257,7 +259,7 @@ async fn a_long_commit_is_not_rolled_back() {
     playground.shutdown().await;
 }
 
-/// The keys lie in one region, and then in two.
+/// Runs with both keys in one region, then in two regions.
 #[tokio::test(flavor = "multi_thread")]
 async fn one_of_a_deadlock_gives_way() {
     let playground = playground(|_| ()).await;
@@ -293,7 +295,7 @@ async fn one_of_a_deadlock_gives_way() {
     playground.shutdown().await;
 }
 
-/// Splits at keys of `name` until told to stop, or until there is no key left.
+/// Splits at the keys of `name`, in random order, until `stop` is set or no keys remain.
 async fn split_all(client: Client, name: String, count: usize, stop: Arc<AtomicBool>) {
     let mut random = Random(7);
     let mut cuts: Vec<usize> = (1..count).collect();
@@ -304,7 +306,7 @@ async fn split_all(client: Client, name: String, count: usize, stop: Arc<AtomicB
     }
 }
 
-/// A scan that regions split under: nothing twice, nothing missing, own writes in their places.
+/// A scan during splits returns every key exactly once, merged with the transaction's own writes.
 #[tokio::test(flavor = "multi_thread")]
 async fn scans_go_on_while_regions_split() {
     let playground = playground(|_| ()).await;
@@ -339,7 +341,7 @@ async fn scans_go_on_while_regions_split() {
     playground.shutdown().await;
 }
 
-/// A transaction that began before splits and commits after them, or in the middle of them.
+/// A transaction begins before the splits and commits during or after them.
 #[tokio::test(flavor = "multi_thread")]
 async fn transactions_survive_splits() {
     let playground = playground(|_| ()).await;
@@ -355,13 +357,14 @@ async fn transactions_survive_splits() {
                 txn.put(k.clone(), "0").unwrap();
             }
             let stop = Arc::new(AtomicBool::new(false));
-            // Another client splits: this one's region cache knows nothing of it.
+            // Split through another client, so that this client's region cache is stale.
             let other = grpc_client(&playground).await;
             other.split_region(&keys[30]).await.unwrap();
             let splitting = tokio::spawn(split_all(other, name.clone(), 60, stop.clone()));
             txn.commit().await.unwrap();
             for round in 1..20 {
-                // A split may lose pessimistic locks; what cannot be locked again in hindsight is aborted, never half done.
+                // A split may lose pessimistic locks. If they cannot be reacquired, the transaction aborts
+                // atomically.
                 let mut aborted = 0;
                 while let Err(error) = write(&client, options.clone(), &keys, &round.to_string()).await {
                     aborted += 1;
@@ -382,7 +385,8 @@ async fn transactions_survive_splits() {
     playground.shutdown().await;
 }
 
-/// Each has a key that the other one wants, and the stores hear of one wait only.
+/// Each transaction holds a key that the other needs, but the deadlock detector sees only one of the two
+/// waits.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_commit_gives_way_to_an_older_transaction_that_waits_for_it() {
     let playground = playground(|_| ()).await;
@@ -412,7 +416,7 @@ fn balance(value: &[u8]) -> i64 {
     std::str::from_utf8(value).unwrap().parse().unwrap()
 }
 
-/// One transfer; an error leaves everything as it was.
+/// Runs one transfer, and rolls it back on error.
 async fn transfer(
     client: &Client,
     options: TxnOptions,
@@ -441,7 +445,7 @@ async fn transfer(
     result
 }
 
-/// Money is neither made nor lost, whoever looks and whenever, and each successful transfer happened exactly once.
+/// The total balance is constant in every snapshot, and each successful transfer is applied exactly once.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_bank_keeps_its_money() {
     let playground = playground(|_| ()).await;

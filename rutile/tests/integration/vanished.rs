@@ -1,5 +1,6 @@
-//! Locks of clients that vanished in the middle of a commit: whoever meets them finds the right verdict, over both
-//! transports. The vanished client is played by single requests.
+//! Lock resolution after a client crashes during commit, over both transports. The transaction that hits an
+//! orphan lock must determine the correct transaction status. The crashed client is simulated with individual
+//! RPCs.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,16 +15,16 @@ use rutile_proto::kvrpcpb::{
     CommitRequest, Context, KeyError, Mutation, Op, PessimisticLockRequest, PrewriteRequest, PrewriteResponse,
 };
 
-/// Long enough to be seen alive, short enough to wait for.
+/// Lock TTL: long enough to observe the lock alive, short enough to wait for its expiry.
 const TTL_MS: u64 = 300;
 
-/// A client that stops half-way.
+/// A client that stops in the middle of a transaction.
 struct Vanishing {
     client: Client,
     transport: Arc<GrpcTransport>,
     start_ts: Timestamp,
     primary: Bytes,
-    /// All keys of the transaction but the primary.
+    /// All keys of the transaction except the primary.
     secondaries: Vec<Bytes>,
     async_commit: bool,
 }
@@ -126,24 +127,24 @@ impl Vanishing {
     }
 }
 
-/// Four keys in four regions, all with the value "old".
+/// Creates four keys in four regions, each with the value "old".
 async fn four_regions(client: &Client, name: &str) -> Vec<Bytes> {
     let keys: Vec<Bytes> = (0..4).map(|i| key(name, i)).collect();
     for k in &keys[1..] {
         client.split_region(k).await.unwrap();
     }
     write(client, optimistic(), &keys, "old").await.unwrap();
-    // Once it has been read none of its locks is left.
+    // Reading the keys resolves any locks that the write left.
     expect_all(client, &keys, "old", name).await;
     keys
 }
 
 async fn expect(client: &Client, keys: &[Bytes], value: &str, case: &str) {
-    // The secondaries first: their fate must be found through the primary.
+    // Read the secondaries first, so that their status must be looked up at the primary.
     for k in keys.iter().rev() {
         assert_eq!(read(client, k).await.as_deref(), Some(value), "{case}: {k:?}");
     }
-    // Nothing is in the way of the next writer.
+    // No lock blocks the next writer.
     write(client, pessimistic(), keys, "next").await.unwrap();
     expect_all(client, keys, "next", case).await;
 }
@@ -162,7 +163,7 @@ async fn two_phases_before_the_primary_is_committed() {
         let gone = Vanishing::begin(&playground, &keys, false).await;
         gone.prewrite_all(&keys).await;
         expect(&client, &keys, "old", transport).await;
-        // It was only slow: too late.
+        // If the client was only slow, its late commit fails.
         let late = gone.commit(&keys[0], client.timestamp().await.unwrap()).await;
         assert!(late.is_some_and(|e| e.txn_lock_not_found.is_some()), "{transport}");
         expect_all(&client, &keys, "next", transport).await;
@@ -180,12 +181,12 @@ async fn two_phases_after_the_primary_is_committed() {
         gone.prewrite_all(&keys).await;
         let commit_ts = client.timestamp().await.unwrap();
         assert_eq!(gone.commit(&keys[0], commit_ts).await, None);
-        // At once: there is nothing to wait for.
+        // A read at an earlier timestamp does not wait.
         for k in keys.iter().rev() {
             assert_eq!(client.snapshot(before).get(k).await.unwrap().as_deref(), Some(&b"old"[..]));
         }
         expect(&client, &keys, "new", transport).await;
-        // A slow second phase does no harm.
+        // A late commit of a secondary is harmless.
         assert_eq!(gone.commit(&keys[2], commit_ts).await, None);
         expect_all(&client, &keys, "next", transport).await;
     }
@@ -199,7 +200,7 @@ async fn async_commit_after_all_keys_are_prewritten() {
         let keys = four_regions(&client, transport).await;
         let gone = Vanishing::begin(&playground, &keys, true).await;
         let commit_ts = Timestamp(gone.prewrite_all(&keys).await);
-        // Committed, though nobody has said so: every reader from now on sees it.
+        // The transaction is committed even without a commit request: every later reader sees it.
         expect(&client, &keys, "new", transport).await;
         let earlier = client.snapshot(Timestamp(commit_ts.0 - 1));
         let exactly = client.snapshot(commit_ts);
@@ -207,12 +208,13 @@ async fn async_commit_after_all_keys_are_prewritten() {
             assert_eq!(earlier.get(k).await.unwrap().as_deref(), Some(&b"old"[..]), "{transport}");
             assert_eq!(exactly.get(k).await.unwrap().as_deref(), Some(&b"new"[..]), "{transport}");
         }
-        assert_eq!(gone.commit(&keys[0], commit_ts).await, None, "its own commit finds it done");
+        assert_eq!(gone.commit(&keys[0], commit_ts).await, None, "the client's own commit is idempotent");
     }
     playground.shutdown().await;
 }
 
-/// One key is missing, each of the four in its turn: rolled back, and the missing key can never be prewritten.
+/// Each of the four keys is omitted in turn. The transaction is rolled back, and the omitted key can no
+/// longer be prewritten.
 #[tokio::test(flavor = "multi_thread")]
 async fn async_commit_before_all_keys_are_prewritten() {
     let playground = playground(|_| ()).await;

@@ -1,5 +1,5 @@
-//! Removes the data of dropped tables and indexes, in the background: once garbage collection has passed the drop, so that nobody reads
-//! them any more. Until then a table can be brought back.
+//! Background deletion of the data of dropped tables and indexes. Data is deleted once the GC safe point has
+//! passed the drop, so no reader can still need it. Until then a dropped table can be recovered.
 
 use rutile_client::{KeyRange, Timestamp, TxnOptions};
 
@@ -8,13 +8,18 @@ use super::model::Change;
 use crate::service::Catalog;
 use rutile_error::{Error, Result};
 
-/// Ranges that the stores remove at the same time: they share the work of making that durable.
+/// Maximum number of ranges destroyed concurrently. Concurrent ranges share the cost of syncing.
 const RANGES_MAX: usize = 64;
 
-/// How often what was found is looked for again, if the schema changes meanwhile.
+/// Maximum number of attempts when the schema changes concurrently.
 const ATTEMPTS_MAX: usize = 10;
 
-/// Decides over dropped tables, as they are in the schema's newest version, and changes the schema accordingly.
+/// Passes the dropped tables of the latest schema version to `decide` and commits the changes it returns.
+///
+/// # Errors
+///
+/// Returns the error of `decide`, a storage error, or `SchemaChanged` if every attempt raced with another
+/// schema change.
 pub async fn change<T>(
     catalog: &Catalog,
     decide: impl Fn(Vec<DroppedTable>) -> Result<(T, Vec<Change>)>,
@@ -43,7 +48,11 @@ pub async fn change<T>(
     Err(Error::SchemaChanged)
 }
 
-/// Removes what was dropped at or before the GC safe point.
+/// Deletes the data of everything dropped at or before the GC safe point.
+///
+/// # Errors
+///
+/// Fails if a catalog update or a range deletion fails.
 pub async fn remove(catalog: &Catalog, safe_point: Timestamp) -> Result<()> {
     let client = catalog.client();
     if meta::dropped_tables(&client.snapshot(client.timestamp().await?)).await?.is_empty() {
@@ -52,7 +61,7 @@ pub async fn remove(catalog: &Catalog, safe_point: Timestamp) -> Result<()> {
     let then = meta::dropped_tables(&client.snapshot(safe_point)).await?;
     let dropped = change(catalog, |mut dropped| {
         dropped.retain(|dropped| then.contains(dropped));
-        // Whoever wants a table back does not find it from now on.
+        // Remove the definitions first, so that these tables can no longer be recovered.
         let last = dropped.iter().filter(|dropped| dropped.definition.is_some());
         let last = last.map(|dropped| Change::DropData(dropped.table)).collect();
         Ok((dropped, last))
@@ -72,7 +81,7 @@ pub async fn remove(catalog: &Catalog, safe_point: Timestamp) -> Result<()> {
     Ok(())
 }
 
-/// The keys to be removed, as few ranges, and what each of them holds.
+/// Merges the key ranges of adjacent dropped objects. Returns each range with the objects that it covers.
 fn neighbours(mut dropped: Vec<DroppedTable>) -> Vec<(KeyRange, Vec<DroppedTable>)> {
     dropped.sort_by_cached_key(DroppedTable::key_prefix);
     let mut ranges: Vec<(KeyRange, Vec<DroppedTable>)> = Vec::new();

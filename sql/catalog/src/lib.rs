@@ -1,4 +1,5 @@
-//! Databases, tables, columns and indexes: the model, its stored form and its versioned snapshot.
+//! The catalog: the model of databases, tables, columns and indexes, its persistent form, and versioned
+//! schema snapshots.
 
 pub mod display;
 pub mod gc;

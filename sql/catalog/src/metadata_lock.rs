@@ -1,8 +1,9 @@
-//! Who in this server still works with which definition of a table.
+//! Metadata locks: tracks which table definitions are in use on this server.
 //!
-//! A statement holds on to the whole schema while it resolves its names and is planned, and to the tables it names from then on; a
-//! transaction to each table that it has touched, until it ends. A schema change takes its next step only when nobody here, and no
-//! other server ([`crate::service::servers`]), works with an older definition of its table than that of the step before.
+//! A statement pins the whole schema during name resolution and planning, and afterwards only the tables that
+//! it references. A transaction holds every table that it has accessed until it ends. A schema change takes
+//! its next step only when no session on this or any other server (see `servers`) uses a definition older
+//! than that of the previous step.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
@@ -14,15 +15,16 @@ use serde::{Deserialize, Serialize};
 
 use super::model::{Change, IndexId, IndexInfo, InfoSchema, SchemaState, TableId, TableInfo, TableKind};
 
-/// Versions of snapshots that a transaction made for itself: negative, so that no plan made under one serves elsewhere.
+/// Version counter for private snapshots. Versions are negative, so plans built on them are never reused
+/// elsewhere.
 static PRIVATE_VERSION: AtomicI64 = AtomicI64::new(-1);
 
-/// A version that no other snapshot has.
+/// Returns a unique version for a private snapshot.
 pub fn private_version() -> i64 {
     PRIVATE_VERSION.fetch_sub(1, Ordering::Relaxed)
 }
 
-/// A snapshot that is in use as a whole: no schema change goes on as if nobody knew it.
+/// A pinned schema snapshot. Schema changes wait until older pins are released.
 #[derive(Clone)]
 pub struct SchemaPin {
     pub schema: Arc<InfoSchema>,
@@ -30,60 +32,60 @@ pub struct SchemaPin {
 }
 
 impl SchemaPin {
-    /// Of a snapshot that nobody else has pinned.
+    /// Creates the first pin of a snapshot.
     pub fn new(schema: Arc<InfoSchema>) -> SchemaPin {
         SchemaPin { schema, held: Arc::new(()) }
     }
 }
 
-/// How old the definitions are that a server works with, as it tells the others.
+/// The oldest definitions in use on a server, as published to the other servers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InUse {
     /// No statement uses a schema from before this version.
     pub schema: i64,
-    /// Tables that have changed since a transaction touched them, each once.
+    /// Tables that have changed since a transaction accessed them, without duplicates.
     pub outdated: Vec<Outdated>,
 }
 
-/// The oldest definition of a table that a transaction holds on to.
+/// The oldest definition of a table that is held by a transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Outdated {
     pub table: TableId,
     pub version: i64,
-    /// Of one such transaction, for people.
+    /// The connection of one such transaction, for diagnostics.
     pub connection: u64,
 }
 
 impl InUse {
-    /// The oldest version of anything.
+    /// Returns the oldest schema or table version in use.
     pub fn oldest(&self) -> i64 {
         self.outdated.iter().map(|outdated| outdated.version).fold(self.schema, i64::min)
     }
 
-    /// Whether the same changes have to wait for both.
+    /// Returns whether both block the same schema changes.
     pub fn is_as_old_as(&self, other: &InUse) -> bool {
         let definition = |outdated: &Outdated| (outdated.table, outdated.version);
         self.schema == other.schema
             && self.outdated.iter().map(definition).eq(other.outdated.iter().map(definition))
     }
 
-    /// A connection whose transaction uses a definition of one of the tables from before `version`.
+    /// Returns a connection whose transaction uses a definition of `tables` older than `version`.
     pub fn user_of_older(&self, tables: &[TableId], version: i64) -> Option<u64> {
         let is_older = |outdated: &&Outdated| outdated.version < version && tables.contains(&outdated.table);
         self.outdated.iter().find(is_older).map(|outdated| outdated.connection)
     }
 }
 
-/// The statements and transactions of one server.
+/// The metadata locks of all statements and transactions on one server.
 #[derive(Default)]
 pub struct Usage {
-    /// Versions before the newest, and whether somebody has them pinned.
+    /// Superseded schema versions, each with a weak reference to its pins.
     old: Mutex<Vec<(i64, Weak<()>)>>,
     transactions: DashMap<u64, Arc<Touched>>,
     next_id: AtomicU64,
 }
 
-/// The tables a transaction has touched, as they were at its first touch.
+/// The tables that a transaction has accessed, with their definitions at first access.
 #[derive(Default)]
 struct Touched {
     connection: u64,
@@ -97,28 +99,28 @@ impl Touched {
 }
 
 impl Usage {
-    /// A snapshot is replaced by a newer one.
+    /// Records that a snapshot has been superseded.
     pub fn retire(&self, pin: &SchemaPin) {
         let mut old = self.old.lock();
         old.retain(|(_, held)| held.strong_count() > 0);
         old.push((pin.schema.version(), Arc::downgrade(&pin.held)));
     }
 
-    /// The oldest version before the newest that somebody has pinned.
+    /// Returns the oldest superseded version that is still pinned.
     fn oldest_pinned(&self) -> Option<i64> {
         let old = self.old.lock();
         old.iter().filter(|(_, held)| held.strong_count() > 0).map(|(version, _)| *version).min()
     }
 
-    /// What is in use while `current` is the newest schema.
+    /// Returns the versions in use, given the latest schema `current`.
     pub fn in_use(&self, current: &InfoSchema) -> InUse {
-        // First: a statement touches its tables before it lets the schema go.
+        // Check pins first, because a statement locks its tables before it unpins the schema.
         let schema = self.oldest_pinned().unwrap_or(i64::MAX).min(current.version());
         let mut outdated = BTreeMap::new();
         for transaction in &self.transactions {
             for table in transaction.tables.lock().iter() {
                 if current.table_by_id(table.id).is_some_and(|(_, now)| now.version > table.version) {
-                    // There may be several versions in between, and somebody may wait for any of them.
+                    // Report the oldest version, because a schema change may be waiting on any version since.
                     let used = Outdated {
                         table: table.id,
                         version: table.version,
@@ -134,13 +136,14 @@ impl Usage {
         InUse { schema, outdated: outdated.into_values().collect() }
     }
 
-    /// Whether a snapshot before `version` is pinned, or a definition of one of the tables before it in use.
+    /// Returns whether a snapshot older than `version` is pinned, or an older definition of `tables` is in
+    /// use.
     pub fn uses_older(&self, tables: &[TableId], version: i64) -> bool {
         self.oldest_pinned().is_some_and(|oldest| oldest < version)
             || self.transactions.iter().any(|transaction| transaction.uses_older(tables, version))
     }
 
-    /// The connections whose transactions use a definition of one of the tables from before `version`.
+    /// Returns the connections whose transactions use a definition of `tables` older than `version`.
     pub fn users_of_older(&self, tables: &[TableId], version: i64) -> Vec<u64> {
         let users = self.transactions.iter().filter(|transaction| transaction.uses_older(tables, version));
         let mut users: Vec<u64> = users.map(|transaction| transaction.connection).collect();
@@ -149,7 +152,7 @@ impl Usage {
         users
     }
 
-    /// A transaction, or a statement on its own, begins to use the schema.
+    /// Starts tracking a transaction or autocommit statement.
     pub fn begin(self: &Arc<Self>, began: Arc<InfoSchema>, connection: u64) -> TransactionSchema {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let touched = Arc::new(Touched { connection, ..Touched::default() });
@@ -158,12 +161,12 @@ impl Usage {
     }
 }
 
-/// The tables that a transaction has touched.
+/// A shared handle to the tables that a transaction has accessed.
 #[derive(Clone)]
 pub struct TouchedTables(Arc<Touched>);
 
 impl TouchedTables {
-    /// Whether they are the same in another snapshot.
+    /// Returns whether all of the tables are unchanged in `schema`.
     pub fn are_current(&self, schema: &InfoSchema) -> bool {
         let same = |used: &Arc<TableInfo>| {
             schema.table_by_id(used.id).is_some_and(|(_, now)| now.version == used.version)
@@ -172,26 +175,27 @@ impl TouchedTables {
     }
 }
 
-/// What one transaction, or a statement on its own, sees of the schema; ends with it.
+/// The schema view and metadata locks of a transaction or autocommit statement. Dropping it releases the
+/// locks.
 pub struct TransactionSchema {
     usage: Arc<Usage>,
     id: u64,
     touched: Arc<Touched>,
-    /// The schema when it began: its reads may be as old.
+    /// The schema at the start of the transaction, whose reads may be that old.
     began: Arc<InfoSchema>,
-    /// The last view made, of this version.
+    /// The cached view and the schema version that it was built from.
     view: Mutex<Option<(i64, Arc<InfoSchema>)>>,
 }
 
 impl TransactionSchema {
-    /// Holds on to these definitions until the transaction ends.
+    /// Holds these definitions until the transaction ends.
     pub fn touch<'a>(&self, tables: impl IntoIterator<Item = &'a Arc<TableInfo>>) {
         let mut touched = self.touched.tables.lock();
         for table in tables {
             let is_shared = table.kind == TableKind::Base && !table.id.is_temporary();
             if is_shared && !touched.iter().any(|other| other.id == table.id) {
                 touched.push(Arc::clone(table));
-                // Views made before know it as it is now.
+                // The cached view follows the latest definition of this table, so invalidate it.
                 if touched.len() > 1 || table.version > self.began.version() {
                     *self.view.lock() = None;
                 }
@@ -199,37 +203,38 @@ impl TransactionSchema {
         }
     }
 
-    /// Does not hold on to a table any more.
+    /// Releases the metadata lock on a table.
     pub fn leave(&self, table: TableId) {
         self.touched.tables.lock().retain(|used| used.id != table);
     }
 
-    /// The schema when it began.
+    /// Returns the schema at the start of the transaction.
     pub fn began(&self) -> &Arc<InfoSchema> {
         &self.began
     }
 
-    /// Whether it has touched any.
+    /// Returns whether the transaction has accessed any table.
     pub fn has_tables(&self) -> bool {
         !self.touched.tables.lock().is_empty()
     }
 
-    /// Whether a change of a table that it has touched waits for its end.
+    /// Returns whether a schema change is waiting for this transaction to end.
     pub fn is_waited_for(&self, current: &InfoSchema) -> bool {
         self.touched.tables.lock().iter().any(|used| match current.table_by_id(used.id) {
             Some((_, now)) => now.version != used.version && now.change.is_some(),
-            // Its rows were stored anew.
+            // The table was rebuilt under a new ID.
             None => used.change.is_some(),
         })
     }
 
-    /// The tables it has touched, and will.
+    /// Returns a live handle to the tables that the transaction has accessed.
     pub fn tables(&self) -> TouchedTables {
         TouchedTables(Arc::clone(&self.touched))
     }
 
-    /// The schema of the transaction's next statement: tables it has touched stay as they were; of others it reads only the indexes that
-    /// were there when it began, as entries filled in meanwhile are newer than what it reads.
+    /// Returns the schema for the transaction's next statement. Tables already accessed keep their
+    /// definitions. For other tables, only indexes that were public at the start of the transaction are
+    /// readable, because entries backfilled since then are newer than its snapshot.
     pub fn view(&self, current: &Arc<InfoSchema>) -> Arc<InfoSchema> {
         if current.version() == self.began.version() {
             return Arc::clone(current);
@@ -258,7 +263,8 @@ impl TransactionSchema {
                 changes.push(Change::PutTable(database.id, Arc::new(without_new_reads(table, before))));
             }
         }
-        // Even an unchanged view is one of its own: plans of this transaction must not serve others.
+        // Even an unchanged view gets a private version, so that this transaction's plans are not reused by
+        // others.
         let version = private_version();
         Arc::new(current.with_changes(version, &changes))
     }
@@ -270,7 +276,7 @@ impl Drop for TransactionSchema {
     }
 }
 
-/// The table with those secondary indexes written and not read that it could not be read by `before`.
+/// Returns the table with every secondary index that was not public in `before` made write-only.
 fn without_new_reads(table: &TableInfo, before: Option<&TableInfo>) -> TableInfo {
     let was_read = |id: IndexId| {
         let before = before.and_then(|before| before.indexes.iter().find(|index| index.id == id));

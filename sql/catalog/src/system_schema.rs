@@ -24,13 +24,13 @@ use super::model::TableKind;
 use super::model::ViewAlgorithm;
 use super::model::ViewInfo;
 
-/// The collation of everything that is text here.
+/// The collation of all text columns in system tables.
 pub const COLLATION: Collation = Collation::Utf8mb3GeneralCi;
 
 static DATABASES: LazyLock<Vec<(DatabaseInfo, Vec<Arc<TableInfo>>)>> =
     LazyLock::new(|| parse(include_str!("system_schema.txt")));
 
-/// The databases of system tables and their tables. Their ids are negative.
+/// Returns the system databases and their tables, which have negative IDs.
 pub fn databases() -> impl Iterator<Item = (DatabaseInfo, Vec<Arc<TableInfo>>)> {
     DATABASES.iter().cloned()
 }
@@ -90,7 +90,7 @@ fn empty_table(id: TableId, name: &str) -> TableInfo {
     }
 }
 
-/// What stands in `sys`: whoever reads it needs the privileges for the tables behind it.
+/// Builds a view of the `sys` schema. It runs with the invoker's privileges.
 fn view(query: &str) -> ViewInfo {
     ViewInfo {
         query: query.to_owned(),
@@ -106,7 +106,7 @@ fn view(query: &str) -> ViewInfo {
     }
 }
 
-/// `[!]name:type`
+/// Parses a column definition of the form `[!]name:type`.
 pub fn column(word: &str, id: ColumnId) -> ColumnInfo {
     let (name, ty) = word.split_once(':').expect("a column definition is name:type");
     let not_null = name.starts_with('!');
@@ -121,7 +121,7 @@ pub fn column(word: &str, id: ColumnId) -> ColumnInfo {
             "Int" => FieldType::bigint(),
             "UInt" => FieldType::bigint_unsigned(),
             "Float" => FieldType::double(),
-            other => unreachable!("no such type of a system table's column: {other}"),
+            other => unreachable!("unknown system table column type: {other}"),
         },
     };
     ColumnInfo {
@@ -142,7 +142,7 @@ pub fn column(word: &str, id: ColumnId) -> ColumnInfo {
     }
 }
 
-/// VARCHAR of so many characters.
+/// Returns a VARCHAR type of `length` characters.
 pub fn text(length: u32) -> FieldType {
     FieldType::varchar(length, COLLATION)
 }

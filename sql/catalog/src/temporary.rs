@@ -1,8 +1,9 @@
-//! The temporary tables of one session: known to nobody else, in no schema version, gone with the session.
+//! Session temporary tables. They are invisible to other sessions, belong to no schema version, and are
+//! dropped with the session.
 //!
-//! Their definitions lie over every snapshot that the session takes, so that all names are resolved in one place. Their rows are under
-//! ids of their own, in a range of keys that the session's client keeps to itself ([`PrivateKeys`]): whoever reads or writes rows does so
-//! as with any other table.
+//! Their definitions are overlaid on every schema snapshot that the session takes, so name resolution needs
+//! no special case. Their rows have dedicated table IDs in a key range that the session's client stores
+//! locally (`PrivateKeys`), so they are read and written like any other table.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, LazyLock};
@@ -18,10 +19,10 @@ use super::model::{DatabaseInfo, InfoSchema, TableId, TableInfo};
 use crate::metadata_lock::private_version;
 use crate::table::auto_id;
 
-/// The id that the next temporary table of this process gets.
+/// The next temporary table ID in this process.
 static NEXT_ID: AtomicI64 = AtomicI64::new(TableId::FIRST_TEMPORARY.0);
 
-/// The keys of all temporary tables there can be.
+/// The key range of all temporary table IDs.
 static KEYS: LazyLock<KeyRange> = LazyLock::new(|| {
     let end = KeyRange::prefix(&key_prefix(TableId(i64::MAX))).end;
     KeyRange::new(key_prefix(TableId::FIRST_TEMPORARY), end)
@@ -31,7 +32,7 @@ fn key_prefix(table: TableId) -> Bytes {
     DroppedTable::garbage(table, None).key_prefix().into()
 }
 
-/// A table and the database it is in, which may have been dropped since.
+/// A temporary table and its database, which may have been dropped since.
 pub type Owned = (Arc<DatabaseInfo>, Arc<TableInfo>);
 
 /// The temporary tables of one session.
@@ -45,26 +46,26 @@ pub struct TemporaryTables {
 #[derive(Default)]
 struct State {
     tables: Arc<Vec<Owned>>,
-    /// The last snapshot without and with them.
+    /// The last base snapshot and its cached overlay.
     view: Option<(Arc<InfoSchema>, Arc<InfoSchema>)>,
-    /// The memory of their rows.
+    /// Memory reserved for the tables' rows.
     held: Option<Reservation>,
 }
 
 impl TemporaryTables {
-    /// None yet, and the client through which the session reads and writes from now on.
+    /// Creates an empty set of temporary tables, and the client that the session must use from now on.
     pub fn new(client: &Client, budget: Arc<Budget>) -> (Client, Arc<TemporaryTables>) {
         let (client, keys) = client.with_private_range(KEYS.clone());
         let cluster = client.cluster_id();
         (client, Arc::new(TemporaryTables { cluster, keys, state: Mutex::default(), budget }))
     }
 
-    /// Whether there are none.
+    /// Returns whether the session has no temporary tables.
     pub fn is_empty(&self) -> bool {
         self.state.lock().tables.is_empty()
     }
 
-    /// What the session sees where others see `schema`.
+    /// Returns `schema` overlaid with the session's temporary tables.
     pub fn over(&self, schema: Arc<InfoSchema>) -> Arc<InfoSchema> {
         let mut state = self.state.lock();
         if state.tables.is_empty() {
@@ -75,20 +76,20 @@ impl TemporaryTables {
         {
             return Arc::clone(view);
         }
-        // Plans made under it must not serve others.
+        // Use a private version, so that plans built on the overlay are not reused by other sessions.
         let view = Arc::new(schema.with_temporary(private_version(), Arc::clone(&state.tables)));
         state.view = Some((schema, Arc::clone(&view)));
         view
     }
 
-    /// Makes room for the rows of a table to come.
+    /// Allocates a table ID and opens its key range.
     pub fn new_id(&self) -> TableId {
         let id = TableId(NEXT_ID.fetch_add(1, Ordering::Relaxed));
         self.keys.open(key_prefix(id));
         id
     }
 
-    /// Adds a table, in place of `old` if it is a new form of that.
+    /// Adds a table. If `old` is given, the table replaces that definition.
     pub fn put(&self, database: Arc<DatabaseInfo>, table: Arc<TableInfo>, old: Option<TableId>) {
         let id = table.id;
         self.change(|tables| {
@@ -100,12 +101,12 @@ impl TemporaryTables {
         }
     }
 
-    /// Shows the session a table that others do not see yet, until [`TemporaryTables::hide`].
+    /// Makes a table that is still being created visible to this session, until [`TemporaryTables::hide`].
     pub fn show(&self, database: Arc<DatabaseInfo>, table: Arc<TableInfo>) {
         self.change(|tables| tables.push((database, table)));
     }
 
-    /// See [`TemporaryTables::show`].
+    /// Removes a table's definition from the session without deleting its rows.
     pub fn hide(&self, table: TableId) {
         self.change(|tables| tables.retain(|(_, other)| other.id != table));
     }
@@ -116,24 +117,28 @@ impl TemporaryTables {
         self.forget_rows(table);
     }
 
-    /// Removes what there is of a table's rows.
+    /// Deletes a table's rows and its auto ID state.
     pub fn forget_rows(&self, table: TableId) {
         self.keys.close(&key_prefix(table));
         auto_id::forget(self.cluster, table);
         let mut state = self.state.lock();
         if let Some(held) = &mut state.held {
-            // Less than before: always granted.
+            // Shrinking a reservation cannot fail.
             let _ = held.resize(self.keys.memory_bytes());
         }
     }
 
-    /// Removes all of them: the session ends or begins anew.
+    /// Removes all temporary tables when the session ends or is reset.
     pub fn clear(&self) {
         let tables = Arc::clone(&self.state.lock().tables);
         tables.iter().for_each(|(_, table)| self.remove(table.id));
     }
 
-    /// Charges the rows there are and `more_bytes` that are about to be committed. Fails when there is no more memory.
+    /// Reserves memory for the existing rows plus `more_bytes` that are about to be committed.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the server's memory budget is exhausted.
     pub fn charge(&self, more_bytes: usize) -> Result<(), rutile_expr::Error> {
         let mut state = self.state.lock();
         if state.tables.is_empty() {

@@ -1,4 +1,4 @@
-//! A written type to a [`FieldType`], with MySQL's limits.
+//! Converts declared column types to `FieldType`s and enforces MySQL's limits.
 
 use std::sync::Arc;
 
@@ -19,7 +19,12 @@ const FRACTION_DIGITS_MAX: u64 = 6;
 const FLOAT_BITS_MAX: u64 = 24;
 const DOUBLE_BITS_MAX: u64 = 53;
 
-/// The character set's default collation, or the given one if it belongs to the set.
+/// Resolves optional CHARACTER SET and COLLATE clauses to a collation.
+///
+/// # Errors
+///
+/// Fails if a name is unknown, or returns `CollationCharsetMismatch` if the collation does not belong to the
+/// character set.
 pub fn collation_of(charset: Option<&str>, collate: Option<&str>, default: Collation) -> Result<Collation> {
     let charset = match charset {
         None => None,
@@ -42,7 +47,12 @@ pub fn collation_of(charset: Option<&str>, collate: Option<&str>, default: Colla
     }
 }
 
-/// The type of a column. `collate` is a COLLATE written among the column's attributes.
+/// Resolves a column's declared type. `collate` is a COLLATE clause among the column attributes, and `table`
+/// is the table's collation.
+///
+/// # Errors
+///
+/// Fails if the type is unsupported, or its length, precision, scale, members or collation are invalid.
 pub fn field_type(column: &str, ty: &DataType, collate: Option<&str>, table: Collation) -> Result<FieldType> {
     use TypeName as T;
     let mut ft = match ty.name {
@@ -81,7 +91,7 @@ pub fn field_type(column: &str, ty: &DataType, collate: Option<&str>, table: Col
         T::Enum | T::Set => members(column, ty, collate, table)?,
         T::Vector => vector(column, ty.length)?,
         T::Geometry(_) => return Err(Error::not_supported("spatial data types")),
-        T::Signed | T::Unsigned => return Err(Error::internal("SIGNED is no column type")),
+        T::Signed | T::Unsigned => return Err(Error::internal("SIGNED is not a column type")),
     };
     if ft.is_numeric() {
         ft.zerofill = ty.zerofill;
@@ -110,7 +120,7 @@ fn integer(column: &str, ty: &DataType, tp: MysqlType, default_width: u32) -> Re
     let width = match (ty.name, ty.length) {
         (TypeName::Bool, _) => 1,
         (_, None) => default_width,
-        // A display width has a meaning for ZEROFILL and, to clients, as TINYINT(1).
+        // The display width matters only for ZEROFILL and, to clients, for TINYINT(1).
         (_, Some(width)) if width <= DISPLAY_WIDTH_MAX => {
             if ty.zerofill || (tp == MysqlType::Tiny && width == 1) { width as u32 } else { default_width }
         }
@@ -192,7 +202,7 @@ fn temporal(column: &str, ty: &DataType, tp: MysqlType, width: u32) -> Result<Fi
     Ok(FieldType::new(tp).with_decimals(fsp as u8).with_flen(width))
 }
 
-/// The collation of a column with a character set.
+/// Resolves the collation of a character column.
 fn column_collation(ty: &DataType, collate: Option<&str>, table: Collation) -> Result<Collation> {
     let collate = collate.or(ty.collate.as_deref());
     let collation = collation_of(ty.charset.as_deref(), collate, table)?;
@@ -232,7 +242,7 @@ fn string(column: &str, ty: &DataType, collate: Option<&str>, table: Collation) 
     Ok(FieldType::new(tp).with_flen(flen).with_collation(collation))
 }
 
-/// The type with another collation: TEXT grows where the same characters need more bytes.
+/// Changes the collation of a type. A TEXT type is widened if the same number of characters needs more bytes.
 pub fn with_room_for(ty: &FieldType, collation: Collation) -> FieldType {
     let chars_bytes = |collation: Collation| u64::from(collation.charset().char_bytes_max());
     let (from, to) = (chars_bytes(ty.collation), chars_bytes(collation));
@@ -241,7 +251,7 @@ pub fn with_room_for(ty: &FieldType, collation: Collation) -> FieldType {
     FieldType { tp, flen, collation, ..ty.clone() }
 }
 
-/// The smallest TEXT or BLOB type that holds so many bytes.
+/// Returns the smallest TEXT or BLOB type that holds `bytes` bytes.
 fn blob_for(bytes: u64) -> Option<(MysqlType, u32)> {
     match bytes {
         0..=255 => Some((MysqlType::TinyBlob, 255)),
@@ -252,7 +262,7 @@ fn blob_for(bytes: u64) -> Option<(MysqlType, u32)> {
     }
 }
 
-/// ENUM and SET.
+/// Resolves an ENUM or SET type.
 fn members(column: &str, ty: &DataType, collate: Option<&str>, table: Collation) -> Result<FieldType> {
     let collation = column_collation(ty, collate, table)?;
     let (tp, name) = match ty.name {
@@ -261,7 +271,7 @@ fn members(column: &str, ty: &DataType, collate: Option<&str>, table: Collation)
     };
     let mut elems: Vec<String> = Vec::with_capacity(ty.elems.len());
     for elem in &ty.elems {
-        // Trailing blanks of members do not count.
+        // Trailing spaces of members are ignored.
         let elem = String::from_utf8_lossy(elem).trim_end_matches(' ').to_string();
         if let Some(first) = elems.iter().find(|other| collation.equal(other.as_bytes(), elem.as_bytes())) {
             return Err(Error::DuplicatedValueInType {

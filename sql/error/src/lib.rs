@@ -1,19 +1,19 @@
-//! Every error a client can see: MySQL's number, SQLSTATE and wording, one line each.
+//! The table of all client-visible errors, with MySQL's error number, SQLSTATE and message.
 //!
-//! A line reads `Variant { fields } => number, "SQLSTATE", "wording";`. The enum, its numbers and its text all come from
-//! that one line, so a variant without a number cannot exist. Numbers of 8000 and above have no MySQL counterpart: they
-//! are the ones other distributed databases of this protocol use for the same condition.
+//! Each entry has the form `Variant { fields } => number, "SQLSTATE", "message";`. The enum, its numbers and
+//! its messages are all generated from that entry, so every variant has a number. Numbers from 8000 up have
+//! no MySQL counterpart; they follow other MySQL-compatible distributed databases, such as TiDB.
 
 pub mod panic;
 
 use datafusion_common::DataFusionError;
 
-/// The SQL layer's result.
+/// The result type of the SQL layer.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 macro_rules! errors {
     ($( $(#[$doc:meta])* $name:ident $( { $($field:ident : $ty:ty),* $(,)? } )? => $code:expr, $state:expr, $text:literal; )*) => {
-        /// An error of the SQL layer, as the client will see it.
+        /// An error of the SQL layer, as reported to the client.
         #[derive(Debug, Clone, PartialEq)]
         pub enum Error {
             $( $(#[$doc])* #[allow(missing_docs)] $name $( { $($field: $ty),* } )?, )*
@@ -42,7 +42,7 @@ macro_rules! errors {
     };
 }
 
-/// Lets a line of the table name its number either as a literal or as a field.
+/// Allows a table entry to give its error number as either a literal or a field.
 trait IntoNumber {
     fn into_number(self) -> u16;
 }
@@ -144,7 +144,7 @@ errors! {
     NoDatabase => 1046u16, "3D000", "No database selected";
     BadDb { db: String } => 1049u16, "42000", "Unknown database '{db}'";
     TableExists { table: String } => 1050u16, "42S01", "Table '{table}' already exists";
-    /// DROP TABLE and RENAME of something that is not there; `table` is `db.table`, several joined by commas.
+    /// DROP TABLE or RENAME of a missing table. `table` is `db.table`, or a comma-separated list of them.
     BadTable { table: String } => 1051u16, "42S02", "Unknown table '{table}'";
     AmbiguousColumn { column: String, clause: String } => 1052u16, "23000", "Column '{column}' in {clause} is ambiguous";
     ForwardReference { name: String } => 1247u16, "42S22", "Reference '{name}' not supported (forward reference in item list)";
@@ -382,7 +382,7 @@ errors! {
     WrongPlacement { option: &'static str } => 1234u16, "42000", "Incorrect usage/placement of '{option}'";
     WrongUsage { left: String, right: String } => 1221u16, "HY000", "Incorrect usage of {left} and {right}";
     WrongNumberOfColumns => 1222u16, "21000", "The used SELECT statements have a different number of columns";
-    /// A construct the parser knows and we do not support; `feature` names it.
+    /// A construct that the parser accepts but Rutile does not support, named by `feature`.
     NotSupported { feature: String } => 1235u16, "42000", "This version of MySQL doesn't yet support '{feature}'";
     OperandColumns { columns: usize } => 1241u16, "21000", "Operand should contain {columns} column(s)";
     SubqueryNotOneRow => 1242u16, "21000", "Subquery returns more than 1 row";
@@ -448,7 +448,8 @@ errors! {
     DataTooLong { column: String, row: usize } => 1406u16, "22001", "Data too long for column '{column}' at row {row}";
     IncorrectValue { kind: String, value: String } => 1525u16, "HY000", "Incorrect {kind} value: '{value}'";
     AutoIncrementFailed => 1467u16, "HY000", "Failed to read auto-increment value from storage engine";
-    /// An expression's value does not fit its type: `kind` is BIGINT, DECIMAL …, `expression` its text.
+    /// An expression's value is out of range for its type. `kind` is the type, such as BIGINT, and
+    /// `expression` is the SQL text.
     ValueOutOfRange { kind: String, expression: String } => 1690u16, "22003", "{kind} value is out of range in '{expression}'";
 
     UnknownExplainFormat { name: String } => 1791u16, "HY000", "Unknown EXPLAIN format name: '{name}'";
@@ -473,26 +474,28 @@ errors! {
     ReadOnlyTransaction => 1792u16, "25006", "Cannot execute statement in a READ ONLY transaction.";
     QueryTimeout => 3024u16, "HY000", "Query execution was interrupted, maximum statement execution time exceeded";
     LockNowait => 3572u16, "HY000", "Statement aborted because lock(s) could not be acquired immediately and NOWAIT is set.";
-    /// The transaction outgrew what a commit may carry.
+    /// The transaction exceeds the size limit of a commit.
     TransactionTooLarge { bytes: u64 } => 8004u16, "HY000", "Transaction is too large, size: {bytes}";
-    /// This server has lost touch with the cluster for so long that schema changes went on without it.
-    SchemaOutOfDate => 8027u16, "HY000", "Information schema is out of date: this server's lease is over and could not be renewed";
-    /// The table is not to be written, or changed by another statement, until a schema change is through; who waits for that too long gets this.
+    /// This server's schema lease expired and could not be renewed, so the schema may have changed without
+    /// it.
+    SchemaOutOfDate => 8027u16, "HY000", "Information schema is out of date: the schema lease expired and could not be renewed";
+    /// The table's definition changed during the transaction, which must be retried.
     TableDefinitionChanged => 1412u16, "HY000", "Table definition has changed, please retry transaction";
     TableChanging => 1205u16, "HY000", "Lock wait timeout exceeded; try restarting transaction";
-    /// The table changed between the plan and the commit; running the statement again will work.
+    /// A table changed between planning and commit. The statement can be retried.
     SchemaChanged => 8028u16, "HY000", "Information schema is changed during the execution of the statement. Try again";
-    /// The statement took all the memory it may have, or there was none left of what all statements may have.
+    /// The statement exceeded its own memory quota or the server-wide quota.
     MemoryQuotaExceeded => 8175u16, "HY000", "Your query has been cancelled due to exceeding the allowed memory limit for a single SQL query. Please try narrowing your query scope or increase rutile_mem_quota_query and try again.";
-    /// Commit's answer was lost: it may or may not have happened, so the client must look before it repeats. The connection is closed:
-    /// nobody takes this for a failed statement in a transaction that goes on.
+    /// The response to a commit was lost, so the client must check the outcome before retrying. The
+    /// connection is closed, so that this cannot be mistaken for a failed statement in a transaction that is
+    /// still open.
     ResultUndetermined => 1105u16, "HY000", "result undetermined: the transaction may or may not have been committed";
     PdUnavailable { reason: String } => 9001u16, "HY000", "Placement driver is unavailable: {reason}";
     RegionUnavailable { reason: String } => 9005u16, "HY000", "Region is unavailable: {reason}";
     DiskFull { reason: String } => 9005u16, "HY000", "Region is unavailable: {reason}";
-    /// An optimistic transaction lost against another one; the client may repeat it.
+    /// An optimistic transaction conflicted with another transaction. The client may retry it.
     WriteConflict { detail: String } => 9007u16, "HY000", "Write conflict, {detail} [try again later]";
-    /// Rows changed between being read and being locked: the statement runs again and keeps its locks.
+    /// Rows changed between being read and being locked. The statement is retried and keeps its locks.
     RowsChanged => 9007u16, "HY000", "Write conflict, rows changed before they were locked [try again later]";
     TableNotLockedForWrite { table: String } => 1099u16, "HY000", "Table '{table}' was locked with a READ lock and can't be updated";
     TableNotLocked { table: String } => 1100u16, "HY000", "Table '{table}' was not locked with LOCK TABLES";
@@ -553,21 +556,21 @@ errors! {
     ResourceGroupNotExists { name: String } => 3651u16, "HY000", "Resource Group '{name}' does not exist.";
     UserReferencedAsDefiner { user: String } => 4005u16, "HY000", "User {user} is referenced as a definer account in a view.";
 
-    /// An error whose number, state and text were decided below (expression evaluation).
+    /// An error with an explicit number, SQLSTATE and message, such as one from expression evaluation.
     Mysql { code: u16, state: &'static str, message: String } => code, state, "{message}";
-    /// A bug of ours, or an input nobody foresaw: `message` says what was met.
+    /// A bug or unexpected input, described by `message`.
     Internal { message: String } => 1105u16, "HY000", "{message}";
 }
 
 impl std::error::Error for Error {}
 
 impl Error {
-    /// A construct we know and do not support, by name.
+    /// Returns the error for an unsupported feature (1235).
     pub fn not_supported(feature: impl Into<String>) -> Error {
         Error::NotSupported { feature: feature.into() }
     }
 
-    /// A bug of ours; the text goes to the client and the log.
+    /// Returns an internal error (1105). The message is sent to the client and logged.
     pub fn internal(message: impl Into<String>) -> Error {
         Error::Internal { message: message.into() }
     }
@@ -587,7 +590,8 @@ impl From<rutile_expr::Error> for Error {
     }
 }
 
-/// What the cluster's client says. `AlreadyExists` names a key only the table's layer can spell, which catches it first.
+/// Converts a key-value client error. `AlreadyExists` is normally intercepted by the table layer, which can
+/// decode its key.
 impl From<rutile_client::Error> for Error {
     fn from(error: rutile_client::Error) -> Self {
         use rutile_client::Error as E;
@@ -612,7 +616,7 @@ impl From<rutile_client::Error> for Error {
     }
 }
 
-/// An error travels through DataFusion's operators as an external one and comes out unchanged.
+/// Wraps the error so that it passes through DataFusion operators unchanged.
 impl From<Error> for DataFusionError {
     fn from(error: Error) -> Self {
         DataFusionError::External(Box::new(error))

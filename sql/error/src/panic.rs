@@ -1,4 +1,4 @@
-//! Panics end what raised them, and nothing else.
+//! Panic isolation: a panic fails only the statement or task that raised it.
 
 use std::any::Any;
 use std::panic::AssertUnwindSafe;
@@ -7,16 +7,20 @@ use futures::FutureExt;
 
 use crate::{Error, Result};
 
-/// Runs `work` to its end; a panic in it is logged and becomes an error.
+/// Runs `work`. A panic is logged and converted to an error.
+///
+/// # Errors
+///
+/// Returns the error of `work`, or an internal error if it panics.
 pub async fn contained<T>(what: &'static str, work: impl Future<Output = Result<T>>) -> Result<T> {
     AssertUnwindSafe(work).catch_unwind().await.unwrap_or_else(|panic| Err(raised(what, &*panic)))
 }
 
-/// The error that a panic is for whoever asked for the work.
+/// Logs a caught panic and converts it to an internal error.
 pub fn raised(what: &'static str, panic: &(dyn Any + Send)) -> Error {
     let text = panic.downcast_ref::<String>().map(String::as_str);
     let text = text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("no reason given");
-    tracing::error!(what, panic = text, "a fault of this program was contained");
+    tracing::error!(what, panic = text, "caught a panic");
     Error::internal(format!("internal error: {text}"))
 }
 

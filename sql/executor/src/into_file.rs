@@ -1,4 +1,5 @@
-//! SELECT … INTO OUTFILE and INTO DUMPFILE: rows into a file of the server's, in the form that LOAD DATA reads.
+//! `SELECT … INTO OUTFILE` and `INTO DUMPFILE`: writes rows to a file on the server, in the format that LOAD
+//! DATA reads.
 
 use std::path::{Component, Path, PathBuf};
 
@@ -14,25 +15,35 @@ use rutile_parser::ast::LoadFormat;
 use rutile_planner::context::{Rows, StatementContext};
 use rutile_planner::plan::SchemaRef;
 
-/// What follows an escape character with a meaning of its own.
+/// Characters that have a special meaning after the escape character.
 const ESCAPES: &[u8] = b"ntrb0ZN";
-/// What numbers are written with.
+/// Characters that can occur in a number.
 const NUMBERS: &[u8] = b".0123456789e+-";
 
-/// The file behind a path, if `secure_file_priv` allows it.
+/// Returns `path` if `secure_file_priv` allows access to it.
+///
+/// # Errors
+///
+/// Fails with `OptionPreventsStatement` if `secure_file_priv` forbids the path.
 pub fn allowed(path: &str, ctx: &StatementContext) -> Result<PathBuf> {
     let refused = || Error::OptionPreventsStatement { option: "--secure-file-priv".to_owned() };
     within(path, ctx.settings.secure_file_priv.as_deref()).ok_or_else(refused)
 }
 
-/// The same for a value of `secure_file_priv`.
+/// Returns `path` if the `secure_file_priv` value `directory` allows access to it.
 pub fn within(path: &str, directory: Option<&str>) -> Option<PathBuf> {
     let (path, directory) = (Path::new(path), directory?);
     let climbs = path.components().any(|component| component == Component::ParentDir);
     (directory.is_empty() || (!climbs && path.starts_with(directory))).then(|| path.to_owned())
 }
 
-/// Writes rows into a new file and answers how many there were. `format`: `None` is one row, as it is.
+/// Writes rows to a new file and returns their count. A `format` of `None` means DUMPFILE: one row without
+/// formatting.
+///
+/// # Errors
+///
+/// Fails if the path is not allowed, the file exists (1086) or cannot be written, the query fails, or
+/// DUMPFILE gets more than one row (1172).
 pub async fn write(
     path: &str,
     format: Option<&LoadFormat>,
@@ -59,7 +70,7 @@ fn cannot_write(path: &str, error: &std::io::Error) -> Error {
     Error::CantCreateWriteFile { path: path.to_owned(), reason: reason(error) }
 }
 
-/// What the operating system says of a file, as MySQL puts it.
+/// Formats an I/O error as MySQL does.
 pub fn reason(error: &std::io::Error) -> String {
     let text = error.to_string();
     let text = text.split(" (os error").next().unwrap_or_default();
@@ -107,20 +118,22 @@ async fn write_rows(
     Ok(count)
 }
 
-/// How fields and lines are told apart.
+/// The field and line delimiters and escaping rules of an output file.
 struct Format<'a> {
     format: &'a LoadFormat,
     charset: Option<Charset>,
     escape: Option<u8>,
-    /// The first byte of what ends a field, of what encloses it or else ends it, and of what ends a line.
+    /// The first byte of the field terminator. `separator` is the first byte of the enclosure (or else of the
+    /// field terminator), and `line_end` that of the line terminator.
     field_end: Option<u8>,
     separator: Option<u8>,
     line_end: Option<u8>,
-    /// Numbers may hold the separator.
+    /// Whether numbers may contain the separator and so need escaping.
     escapes_numbers: bool,
-    /// A field's end that reads like a part of a value is not escaped outside quotes.
+    /// Whether the field terminator is ambiguous and so is not escaped outside quotes.
     leaves_field_end: bool,
-    /// Without terminators and quotes each field fills the longest value's place with blanks.
+    /// Whether rows have a fixed size: without terminators and enclosure, each field is padded with spaces to
+    /// its display width.
     is_fixed: bool,
 }
 
@@ -208,7 +221,7 @@ impl<'a> Format<'a> {
         let ends = if quoted { self.separator } else { self.field_end };
         let is_special = byte == escape || Some(byte) == ends || Some(byte) == self.line_end || byte == 0;
         if is_special && (quoted || !self.leaves_field_end || Some(byte) != self.field_end) {
-            // After an escape character it could mean something else.
+            // After the escape character this byte would have a special meaning, so double it instead.
             let doubled = Some(byte) == self.separator && ESCAPES.contains(&byte);
             out.push(if doubled { byte } else { escape });
             out.push(if byte == 0 { b'0' } else { byte });
@@ -218,12 +231,12 @@ impl<'a> Format<'a> {
     }
 }
 
-/// Whether values of this type are bytes in whatever character set.
+/// Returns whether values of this type are written as raw bytes, regardless of the character set.
 fn is_bytes(ty: &FieldType) -> bool {
     ty.is_binary_string() || ty.tp == MysqlType::Bit
 }
 
-/// Whether MySQL computes values of this type as texts.
+/// Returns whether MySQL treats values of this type as strings.
 fn is_text(ty: &FieldType) -> bool {
     !ty.is_numeric() || ty.tp == MysqlType::Bit
 }

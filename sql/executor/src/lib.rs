@@ -1,9 +1,10 @@
-//! Physical plan to rows.
+//! The executor: runs physical plans.
 //!
-//! [`execute`] runs a statement: first its uncorrelated subqueries, whose values join the parameters, then its body. A query is
-//! opened from the leaves up ([`builder`]): each node becomes a stream of batches over its inputs' streams. Readers, filters
-//! and projections are ours; sorting, hashing and grouping are DataFusion's operators, each run over its input streams
-//! ([`operator`]). A point get builds nothing at all. Dropping a stream stops everything below it.
+//! [`execute`] first runs a statement's uncorrelated subqueries, whose values become parameters, and then its
+//! body. A query is opened from the leaves up (`builder`): each node becomes a stream of batches over its
+//! inputs' streams. Readers, filters and projections are implemented here; sorting, hash joins and
+//! aggregation use DataFusion's operators (`operator`). A point get builds no operator tree. Dropping a
+//! stream cancels everything below it.
 
 pub mod bulk;
 pub mod dml;
@@ -30,6 +31,11 @@ use rutile_planner::plan::physical::PhysicalNode;
 use rutile_planner::plan::{Plan, PlanBody};
 
 /// Runs a statement.
+///
+/// # Errors
+///
+/// Fails if a subquery or the statement fails, for example on a storage, evaluation or constraint error.
+/// Errors of a streamed query are returned by its stream.
 pub async fn execute(plan: &Plan, statement: &Arc<StatementContext>) -> Result<Output> {
     let ctx = prepare(plan, ExecContext::new(Arc::clone(statement))).await?;
     match &plan.body {
@@ -46,7 +52,8 @@ pub async fn execute(plan: &Plan, statement: &Arc<StatementContext>) -> Result<O
             }
             let rows = operator::open(query, &ctx)?;
             if plan.locks {
-                // Until the last row is locked, it may turn out that all has to run again.
+                // Buffer the result, because the statement may have to be retried until the last row is
+                // locked.
                 let rows = Rows::Batches(rows.try_collect().await?);
                 return Ok(Output::Rows { schema, rows });
             }

@@ -1,4 +1,4 @@
-//! Between datums and Arrow arrays.
+//! Conversion between datums and Arrow arrays.
 
 use std::sync::Arc;
 
@@ -18,19 +18,19 @@ use crate::error::{Error, Result};
 use crate::types::field_type::{DECIMAL_PRECISION_MAX, Family};
 use crate::types::{Datum, Decimal, Duration, FieldType, Time};
 
-/// Arrow's 256-bit integer of ours.
+/// Converts an `ethnum` 256-bit integer to Arrow's `i256`.
 #[must_use]
 pub fn to_arrow_i256(value: I256) -> i256 {
     i256::from_le_bytes(value.to_le_bytes())
 }
 
-/// Our 256-bit integer of Arrow's.
+/// Converts Arrow's `i256` to an `ethnum` 256-bit integer.
 #[must_use]
 pub fn from_arrow_i256(value: i256) -> I256 {
     I256::from_le_bytes(value.to_le_bytes())
 }
 
-/// Reads datums out of an array whose type was looked at once.
+/// Reads datums from an array, downcasting it only once.
 pub enum Reader<'a> {
     Null,
     Int(&'a Int64Array),
@@ -46,11 +46,11 @@ pub enum Reader<'a> {
 
 fn cast<'a, T: 'static>(array: &'a dyn Array, field_type: &FieldType) -> &'a T {
     let found = array.as_any().downcast_ref::<T>();
-    found.unwrap_or_else(|| panic!("array of {:?} where {field_type:?} was promised", array.data_type()))
+    found.unwrap_or_else(|| panic!("array type {:?} does not match {field_type:?}", array.data_type()))
 }
 
 impl<'a> Reader<'a> {
-    /// A reader of an array that holds values of `field_type`.
+    /// Creates a reader for an array that holds values of `field_type`.
     #[must_use]
     pub fn new(array: &'a dyn Array, field_type: &FieldType) -> Reader<'a> {
         match (array.data_type(), field_type.family()) {
@@ -67,7 +67,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// The value at a row.
+    /// Returns the value at `row`.
     #[must_use]
     pub fn get(&self, row: usize) -> Datum {
         fn at<T, A: Array>(
@@ -97,13 +97,13 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// One value of an array.
+/// Returns the value of `array` at `row`.
 #[must_use]
 pub fn datum_at(array: &dyn Array, field_type: &FieldType, row: usize) -> Datum {
     Reader::new(array, field_type).get(row)
 }
 
-/// Builds the array of a type, value by value.
+/// Builds an Arrow array from datums of one field type.
 pub enum ColumnBuilder {
     Null(usize),
     Int(Int64Builder),
@@ -116,13 +116,13 @@ pub enum ColumnBuilder {
 }
 
 impl ColumnBuilder {
-    /// A builder for values of `field_type`.
+    /// Creates a builder for values of `field_type`.
     #[must_use]
     pub fn new(field_type: &FieldType, capacity: usize) -> ColumnBuilder {
         ColumnBuilder::with_bytes(field_type, capacity, 0)
     }
 
-    /// As [`ColumnBuilder::new`]; `bytes`: how long the values will be together, if they are texts.
+    /// Like [`ColumnBuilder::new`], but preallocates for string values totalling `bytes` bytes.
     #[must_use]
     pub fn with_bytes(field_type: &FieldType, capacity: usize, bytes: usize) -> ColumnBuilder {
         let bytes = if bytes == 0 { capacity * 16 } else { bytes + bytes / 16 };
@@ -160,7 +160,12 @@ impl ColumnBuilder {
         }
     }
 
-    /// Appends a value of the builder's type. Integers, decimals' scales and string kinds are adapted; anything else is a fault of the caller.
+    /// Appends a value of the builder's type. Signedness, decimal scale and text/binary differences are
+    /// adjusted; any other mismatch is a caller bug.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Internal` on a type mismatch, or `MemoryQuotaExceeded` if a string column would exceed 2 GiB.
     pub fn push(&mut self, value: &Datum) -> Result<()> {
         match (self, value) {
             (ColumnBuilder::Null(rows), _) => *rows += 1,
@@ -197,7 +202,7 @@ impl ColumnBuilder {
         Ok(())
     }
 
-    /// How long the texts are together; 0 for other kinds of values.
+    /// Returns the total length of the string values in bytes, or 0 for other types.
     #[must_use]
     pub fn value_bytes(&self) -> usize {
         match self {
@@ -207,7 +212,7 @@ impl ColumnBuilder {
         }
     }
 
-    /// Rows so far.
+    /// Returns the number of rows appended.
     #[must_use]
     pub fn len(&self) -> usize {
         use arrow::array::ArrayBuilder as _;
@@ -223,13 +228,13 @@ impl ColumnBuilder {
         }
     }
 
-    /// No rows yet?
+    /// Returns true if no rows have been appended.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// The array; the builder is empty again.
+    /// Returns the array and resets the builder.
     pub fn finish(&mut self) -> ArrayRef {
         match self {
             ColumnBuilder::Null(rows) => Arc::new(NullArray::new(std::mem::take(rows))),
@@ -244,7 +249,7 @@ impl ColumnBuilder {
     }
 }
 
-/// The texts of one column have 2 GiB together at most.
+/// Checks that the string data of one column stays within Arrow's 2 GiB offset limit.
 fn check_length(column: &[u8], more: usize) -> Result<()> {
     if column.len() + more > i32::MAX as usize { Err(Error::MemoryQuotaExceeded) } else { Ok(()) }
 }
@@ -256,16 +261,20 @@ fn fit_decimal(value: &Datum, precision: u32, scale: u8) -> Result<Decimal> {
         Datum::UInt(v) => Decimal::from(*v).rescale(scale),
         other => return Err(Error::Internal(format!("{other:?} does not fit a decimal column"))),
     };
-    // A type of the largest precision stands for longer results, too.
+    // A type with the maximum precision also holds longer intermediate results.
     if decimal.fits(precision) || precision == DECIMAL_PRECISION_MAX {
         return Ok(decimal);
     }
-    // MySQL keeps a result in the precision its type was given, as far as that goes.
+    // Like MySQL, clamp the result to the declared precision.
     let max = Decimal::max(precision, scale);
     Ok(if decimal.is_negative() { max.neg() } else { max })
 }
 
-/// The array of a list of datums.
+/// Builds an array from datums.
+///
+/// # Errors
+///
+/// Fails if a value cannot be appended; see [`ColumnBuilder::push`].
 pub fn array_of<'a>(field_type: &FieldType, values: impl IntoIterator<Item = &'a Datum>) -> Result<ArrayRef> {
     let values = values.into_iter();
     let mut builder = ColumnBuilder::new(field_type, values.size_hint().0);
@@ -275,10 +284,14 @@ pub fn array_of<'a>(field_type: &FieldType, values: impl IntoIterator<Item = &'a
     Ok(builder.finish())
 }
 
-/// An array of one value repeated.
+/// Builds an array that repeats `value` `rows` times.
+///
+/// # Errors
+///
+/// Fails if the value cannot be appended; see [`ColumnBuilder::push`].
 pub fn repeat(field_type: &FieldType, value: &Datum, rows: usize) -> Result<ArrayRef> {
     let mut builder = ColumnBuilder::new(field_type, rows);
-    // Texts are counted as they are added: together they may be too long.
+    // Strings are appended one by one so that the total length is checked.
     if rows > 1 && !matches!(builder, ColumnBuilder::String(_) | ColumnBuilder::Bytes(_)) {
         let one = repeat(field_type, value, 1)?;
         return Ok(take(&one, &UInt32Array::from(vec![0; rows]), None)?);
@@ -289,7 +302,11 @@ pub fn repeat(field_type: &FieldType, value: &Datum, rows: usize) -> Result<Arra
     Ok(builder.finish())
 }
 
-/// A batch that may have no columns and yet has rows.
+/// Builds a batch with an explicit row count, so that it can have rows but no columns.
+///
+/// # Errors
+///
+/// Returns `Internal` if the arrays do not match the schema or the row count.
 pub fn of_arrays(schema: &SchemaRef, arrays: Vec<ArrayRef>, rows: usize) -> Result<RecordBatch> {
     let options = RecordBatchOptions::new().with_row_count(Some(rows));
     Ok(RecordBatch::try_new_with_options(SchemaRef::clone(schema), arrays, &options)?)

@@ -1,7 +1,9 @@
-//! Threads for work that gives way to what clients wait for: filling indexes, writing table files, statistics.
+//! Low-priority threads for background work: index backfill, writing SST files and collecting statistics.
 //!
-//! The operating system gives them a small part of the time when others want the processors. Threads that wake up often, as those of clients
-//! do, still wait for them; so they also rest, the longer, the longer they had to wait themselves. When nobody but them is busy they do neither.
+//! A raised nice value gives these threads a small CPU share under contention. They still delay threads that
+//! wake up frequently, such as those serving clients, so they also throttle themselves by sleeping in
+//! proportion to their own run-queue wait time. Neither mechanism slows them down when there is no foreground
+//! load.
 #![allow(unsafe_code)]
 
 use std::cell::Cell;
@@ -11,20 +13,20 @@ use std::time::{Duration, Instant};
 use futures::channel::oneshot;
 use parking_lot::Mutex;
 
-/// A thread at 0 gets ten times the time of one at 10.
+/// Nice value of background threads. A thread at 0 gets about ten times the CPU time of one at 10.
 const NICENESS: i32 = 10;
 /// Deeply nested expressions are evaluated recursively.
 const STACK_BYTES: usize = 8 << 20;
-/// Rests are so many times as long as the waits for a processor.
+/// Ratio of throttling sleep time to run-queue wait time.
 const REST: u32 = 16;
 const REST_MAX: Duration = Duration::from_secs(1);
 
-/// How often it is looked at whether others are busy.
+/// Interval between samples of the foreground CPU load.
 const LOOK: Duration = Duration::from_millis(100);
-/// They are with such a share of the processors' time.
+/// Share of total CPU time above which the foreground counts as busy.
 const BUSY: f64 = 0.3;
 
-/// The processors' time when it was looked at last.
+/// A sample of the system-wide CPU time counters.
 struct Look {
     at: Instant,
     others: u64,
@@ -35,17 +37,18 @@ struct Look {
 static LOOKED: Mutex<Option<Look>> = Mutex::new(None);
 
 thread_local! {
-    /// Waits for a processor that this thread has rested for.
+    /// Run-queue wait time that this thread has already been throttled for.
     static ACCOUNTED: Cell<Duration> = const { Cell::new(Duration::ZERO) };
 }
 
-/// Makes the calling thread one that gives way to others. There is no way back.
+/// Lowers the scheduling priority of the calling thread. This cannot be undone.
 pub fn give_way() {
-    // SAFETY: takes no pointers; on Linux 0 is the calling thread.
+    // SAFETY: the call takes no pointers. On Linux, id 0 refers to the calling thread.
     let _ = unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, NICENESS) };
 }
 
-/// Rests if others wanted the processors since the last time. For the threads here, between pieces of some milliseconds. Blocks.
+/// Sleeps if the thread has competed with foreground work for the CPU since the last call. Background threads
+/// call this every few milliseconds. Blocks the thread.
 pub fn rest() {
     let now = waited();
     let rest = now.saturating_sub(ACCOUNTED.replace(now)).saturating_mul(REST).min(REST_MAX);
@@ -54,13 +57,13 @@ pub fn rest() {
     }
 }
 
-/// Whether threads that give way to nobody are busy, in whatever process.
+/// Returns true if normal-priority threads of any process are keeping the CPUs busy.
 fn others_are_busy() -> bool {
     let mut looked = LOOKED.lock();
     if let Some(look) = looked.as_ref().filter(|look| look.at.elapsed() < LOOK) {
         return look.are_busy;
     }
-    // cpu, user, user of threads like those here, system, idle …
+    // Fields: "cpu", user, nice (background threads), system, idle, ...
     let told = std::fs::read_to_string("/proc/stat").unwrap_or_default();
     let times = told.lines().next().unwrap_or_default().split_ascii_whitespace().skip(1);
     let times: Vec<u64> = times.filter_map(|time| time.parse().ok()).collect();
@@ -73,14 +76,18 @@ fn others_are_busy() -> bool {
     are_busy
 }
 
-/// How long the calling thread could have run and had no processor.
+/// Returns the total time that the calling thread has spent waiting on a run queue.
 fn waited() -> Duration {
-    // Nanoseconds of running, nanoseconds of waiting, turns.
+    // Fields: run time (ns), run-queue wait time (ns), number of time slices.
     let told = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
     Duration::from_nanos(told.split(' ').nth(1).and_then(|waited| waited.parse().ok()).unwrap_or_default())
 }
 
-/// Runs work that keeps a processor busy on a thread of its own. The work goes on if the caller goes away.
+/// Runs CPU-bound work on a dedicated low-priority thread. The work continues if the future is dropped.
+///
+/// # Errors
+///
+/// Fails if the thread cannot be spawned or the work panics.
 pub async fn run<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> std::io::Result<T> {
     let (done, result) = oneshot::channel();
     Builder::new().name("background".to_owned()).stack_size(STACK_BYTES).spawn(move || {
@@ -89,5 +96,5 @@ pub async fn run<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -
         rest();
         let _ = done.send(result);
     })?;
-    result.await.map_err(|_| std::io::Error::other("work in the background failed"))
+    result.await.map_err(|_| std::io::Error::other("background task failed"))
 }

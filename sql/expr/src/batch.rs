@@ -1,4 +1,4 @@
-//! Conditions and computed columns over a batch.
+//! Filter and projection over a record batch.
 
 use arrow::array::{Array, BooleanArray};
 use arrow::compute::filter_record_batch;
@@ -10,7 +10,12 @@ use crate::context::EvalContext;
 use crate::error::Result;
 use crate::expr::Expr;
 
-/// The rows for which all conditions are true. Each condition sees only what those before it let pass.
+/// Returns the rows that satisfy all predicates. Each predicate is evaluated only on the rows that passed the
+/// previous ones.
+///
+/// # Errors
+///
+/// Fails if evaluating a predicate fails.
 pub fn filter(mut batch: RecordBatch, predicates: &[Expr], ctx: &EvalContext) -> Result<RecordBatch> {
     for predicate in predicates {
         if batch.num_rows() == 0 {
@@ -24,7 +29,11 @@ pub fn filter(mut batch: RecordBatch, predicates: &[Expr], ctx: &EvalContext) ->
     Ok(batch)
 }
 
-/// A batch of computed columns.
+/// Evaluates `exprs` over `input` and returns the results as a batch.
+///
+/// # Errors
+///
+/// Fails if evaluating an expression fails or the memory quota is exceeded.
 pub fn project(
     input: &RecordBatch,
     exprs: &[Expr],

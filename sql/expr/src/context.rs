@@ -1,4 +1,4 @@
-//! What an expression can see of its session and statement, and where its warnings go.
+//! Evaluation context: the session and statement state visible to expressions, and the warning list.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use crate::stage::Stage;
 use crate::types::cipher::CipherMode;
 use crate::types::{Charset, Collation, Datum, FieldType, Locale, TimeZone};
 
-/// How grave a condition is, as SHOW WARNINGS names it.
+/// Severity of a condition, as shown by SHOW WARNINGS.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Level {
     Note,
@@ -21,7 +21,7 @@ pub enum Level {
     Error,
 }
 
-/// One line of SHOW WARNINGS.
+/// One row of SHOW WARNINGS.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Warning {
     pub level: Level,
@@ -29,7 +29,7 @@ pub struct Warning {
     pub message: String,
 }
 
-/// A bounded list of warnings: all are counted, the first `max_error_count` are kept.
+/// A bounded list of warnings. All are counted, but only the first `max_error_count` are stored.
 #[derive(Debug)]
 pub struct Warnings {
     count: AtomicU64,
@@ -45,13 +45,14 @@ impl Default for Warnings {
 }
 
 impl Warnings {
-    /// Keeps up to `kept_max` warnings (the variable max_error_count), and notes among them or not (sql_notes).
+    /// Creates a list that stores up to `stored_max` warnings (`max_error_count`) and records notes if
+    /// `records_notes` is set (`sql_notes`).
     #[must_use]
     pub fn new(kept_max: usize, keeps_notes: bool) -> Warnings {
         Warnings { count: AtomicU64::new(0), kept_max, keeps_notes, kept: Mutex::new(Vec::new()) }
     }
 
-    /// Adds one.
+    /// Adds a warning.
     pub fn push(&self, level: Level, code: u16, message: String) {
         if level == Level::Note && !self.keeps_notes {
             return;
@@ -63,37 +64,37 @@ impl Warnings {
         }
     }
 
-    /// Counts warnings whose texts are not known any more.
+    /// Adds to the warning count without storing any messages.
     pub fn add_unkept(&self, count: u64) {
         self.count.fetch_add(count, Ordering::Relaxed);
     }
 
-    /// How many were raised.
+    /// Returns the number of warnings raised, including those not stored.
     #[must_use]
     pub fn count(&self) -> u64 {
         self.count.load(Ordering::Relaxed)
     }
 
-    /// A copy of those kept.
+    /// Returns a copy of the stored warnings.
     #[must_use]
     pub fn list(&self) -> Vec<Warning> {
         self.kept.lock().unwrap_or_else(|e| e.into_inner()).clone()
     }
 
-    /// Forgets all.
+    /// Removes all warnings and resets the count.
     pub fn clear(&self) {
         self.count.store(0, Ordering::Relaxed);
         self.kept.lock().unwrap_or_else(|e| e.into_inner()).clear();
     }
 }
 
-/// Who is connected, and to what.
+/// Connection properties reported by the information functions.
 #[derive(Debug, Clone, Default)]
 pub struct ConnectionInfo {
     pub connection_id: u64,
-    /// `user@host` as the client came: USER().
+    /// `user@host` as supplied by the client: USER().
     pub user: String,
-    /// `user@host` of the account that was matched: CURRENT_USER().
+    /// `user@host` of the authenticated account: CURRENT_USER().
     pub current_user: String,
     /// The current database: DATABASE().
     pub database: Option<String>,
@@ -108,7 +109,7 @@ pub struct ConnectionInfo {
 pub struct UserVars(Mutex<HashMap<String, (Datum, FieldType)>>);
 
 impl UserVars {
-    /// The variable's value and type, if it was ever set.
+    /// Returns the variable's value and type, or `None` if it has never been set.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<(Datum, FieldType)> {
         self.0.lock().unwrap_or_else(|e| e.into_inner()).get(&name.to_lowercase()).cloned()
@@ -119,63 +120,87 @@ impl UserVars {
         self.0.lock().unwrap_or_else(|e| e.into_inner()).insert(name.to_lowercase(), (value, field_type));
     }
 
-    /// Forgets all variables (COM_RESET_CONNECTION).
+    /// Removes all variables (COM_RESET_CONNECTION).
     pub fn clear(&self) {
         self.0.lock().unwrap_or_else(|e| e.into_inner()).clear();
     }
 }
 
-/// Locks with names, which a session holds until it releases them or ends. Calls block their thread.
+/// User-level locks (GET_LOCK), held until the session releases them or ends. The methods block the calling
+/// thread.
 pub trait NamedLocks: Send + Sync + std::fmt::Debug {
-    /// Takes a lock, once more if it is the session's already. `wait`: `None` is for ever. Answers whether it was got in time; `None` if
-    /// `killed` came first.
+    /// Acquires a lock; it is reentrant within a session. A `wait` of `None` waits indefinitely. Returns
+    /// whether the lock was acquired in time, or `None` if `killed` was set first.
+    ///
+    /// # Errors
+    ///
+    /// Fails on a deadlock or if the lock service is unreachable.
     fn acquire(&self, name: &str, wait: Option<Duration>, killed: &AtomicBool) -> Result<Option<bool>>;
-    /// Releases a lock, which may have been taken several times. `None` if nobody has it, `Some(false)` if somebody else.
+    /// Releases one acquisition of a lock. Returns `None` if the lock is not held, and `Some(false)` if
+    /// another session holds it.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the lock service is unreachable.
     fn release(&self, name: &str) -> Result<Option<bool>>;
-    /// Releases all of the session's; answers how often they had been taken.
+    /// Releases all locks of the session and returns the number of acquisitions released.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the lock service is unreachable.
     fn release_all(&self) -> Result<u64>;
-    /// The connection that has it.
+    /// Returns the id of the connection that holds the lock.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the lock service is unreachable.
     fn holder(&self, name: &str) -> Result<Option<u64>>;
 }
 
-/// What some functions ask of the server around the session.
+/// Server facilities needed by some built-in functions.
 pub trait Server: Send + Sync + std::fmt::Debug {
-    /// What a file of the server's holds, if the session may read it and it is no longer than `max_bytes`.
+    /// Returns the contents of a file on the server, if the session may read it and it does not exceed
+    /// `max_bytes`.
     fn file(&self, path: &str, max_bytes: u64) -> Option<Vec<u8>>;
-    /// Whether there is a connection of this number.
+    /// Returns true if a connection with this id exists.
     fn is_connected(&self, connection: u64) -> bool;
-    /// A statement without its values.
+    /// Returns the digest and the normalized text of a statement.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the statement cannot be parsed.
     fn digest(&self, statement: &str) -> Result<([u8; 32], String)>;
-    /// Accounts and the roles that they have, as a GraphML document.
+    /// Returns the accounts and their granted roles as a GraphML document.
     fn roles_graph(&self) -> String;
 }
 
-/// What a value that does not convert cleanly leads to.
+/// How to handle a value that cannot be converted without loss.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OnBadValue {
-    /// A warning, and the nearest value (SELECT; INSERT without strict mode; IGNORE).
+    /// Raise a warning and use the nearest value (SELECT, INSERT without strict mode, IGNORE).
     Warn,
     /// The statement fails (INSERT, UPDATE and DELETE in strict mode).
     Fail,
 }
 
-/// Everything an expression may look at besides its row. One per statement execution, shared by `Arc`.
+/// All state that an expression can access apart from its input row. Created once per statement execution and
+/// shared through an `Arc`.
 #[derive(Debug)]
 pub struct EvalContext {
     pub sql_mode: SqlMode,
     pub time_zone: TimeZone,
-    /// The statement's start in microseconds since 1970 UTC: NOW() is the same all through a statement.
+    /// Statement start time in microseconds since the Unix epoch. NOW() is constant within a statement.
     pub now_micros: i64,
-    /// Values of the `?` of a prepared statement or normalized text.
+    /// Values of the `?` parameters of a prepared or parameterized statement.
     pub params: Vec<Datum>,
     pub on_bad_value: OnBadValue,
     pub warnings: Arc<Warnings>,
     pub user_vars: Arc<UserVars>,
     pub connection: Arc<ConnectionInfo>,
     pub connection_collation: Collation,
-    /// `character_set_client`: what the statement was written in.
+    /// `character_set_client`: the character set of the statement text.
     pub client_charset: Charset,
-    /// LAST_INSERT_ID(): as the previous statement left it. LAST_INSERT_ID(expr) stores into it.
+    /// LAST_INSERT_ID() as set by the previous statement. LAST_INSERT_ID(expr) updates it.
     pub last_insert_id: Arc<AtomicU64>,
     /// FOUND_ROWS() of the previous statement.
     pub found_rows: u64,
@@ -191,17 +216,18 @@ pub struct EvalContext {
     pub cipher_mode: CipherMode,
     pub killed: Arc<AtomicBool>,
     pub stage: Arc<Stage>,
-    /// What results are charged to.
+    /// Memory tracker that results are charged to.
     pub memory: Arc<Memory>,
-    /// State of RAND() with a constant seed and of UUID_SHORT(): a counter per statement.
+    /// Per-statement counter used by seeded RAND() and by UUID_SHORT().
     pub sequence: AtomicU64,
-    /// A parameter's value became part of an expression, which therefore serves this execution only.
+    /// Set when a parameter value has been embedded in an expression, which is then valid for this execution
+    /// only.
     pub param_embedded: AtomicBool,
     /// For GET_LOCK().
     pub named_locks: Option<Arc<dyn NamedLocks>>,
-    /// `None` where there is no session: in a store.
+    /// `None` in a store, where there is no session.
     pub server: Option<Arc<dyn Server>>,
-    /// What the client has sent along with the statement, by name.
+    /// Query attributes sent by the client with the statement, by name.
     pub query_attributes: Arc<[(String, Datum)]>,
 }
 
@@ -250,7 +276,11 @@ impl EvalContext {
         self.warnings.push(Level::Note, error.code(), error.to_string());
     }
 
-    /// A value did not convert cleanly: an error in a strict DML statement, else a warning.
+    /// Reports a lossy conversion as an error in strict DML and as a warning otherwise.
+    ///
+    /// # Errors
+    ///
+    /// Returns `error` if `on_bad_value` is [`OnBadValue::Fail`].
     pub fn bad_value(&self, error: Error) -> Result<()> {
         match self.on_bad_value {
             OnBadValue::Fail => Err(error),
@@ -261,7 +291,11 @@ impl EvalContext {
         }
     }
 
-    /// A division by zero: NULL, with a warning or (in strict DML) an error when sql_mode says so.
+    /// Reports a division by zero according to `sql_mode`. If this returns `Ok`, the result is NULL.
+    ///
+    /// # Errors
+    ///
+    /// Returns `DivisionByZero` in strict DML when ERROR_FOR_DIVISION_BY_ZERO is set.
     pub fn division_by_zero(&self) -> Result<()> {
         if self.sql_mode.contains(SqlMode::ERROR_FOR_DIVISION_BY_ZERO) {
             return self.bad_value(Error::DivisionByZero);
@@ -269,14 +303,18 @@ impl EvalContext {
         Ok(())
     }
 
-    /// Fails when the statement was killed.
+    /// Checks whether the statement has been killed.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Interrupted` if it has.
     pub fn check_killed(&self) -> Result<()> {
         if self.killed.load(Ordering::Relaxed) { Err(Error::Interrupted) } else { Ok(()) }
     }
 }
 
 impl EvalContext {
-    /// A copy without the parameters and with its own warnings, for evaluating constants aside.
+    /// Returns a copy for constant folding, with no parameters and a separate warning list.
     #[must_use]
     pub fn for_folding(&self) -> EvalContext {
         EvalContext {

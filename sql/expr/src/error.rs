@@ -1,107 +1,107 @@
-//! What can go wrong while values are converted and expressions evaluated, each with its MySQL number and SQLSTATE.
+//! Errors of type conversion and expression evaluation, with their MySQL error numbers and SQLSTATEs.
 
 use thiserror::Error;
 
-/// Result of anything in this crate.
+/// Result type of this crate.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// An error of evaluation or type inference; `Display` is MySQL's wording.
+/// An evaluation or type inference error. `Display` produces MySQL's message.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum Error {
     /// A value that does not fit its column or conversion target.
     #[error("Out of range value for column '{column}' at row {row}")]
     OutOfRangeColumn { column: String, row: u64 },
-    /// NULL for a column that takes none.
+    /// NULL was assigned to a NOT NULL column.
     #[error("Column '{column}' cannot be null")]
     BadNull { column: String },
-    /// A value cut on its way into a column (also a word that is no member of an ENUM or SET).
+    /// A value was truncated when stored in a column, or is not a member of the ENUM or SET.
     #[error("Data truncated for column '{column}' at row {row}")]
     DataTruncated { column: String, row: u64 },
     /// A string longer than its column.
     #[error("Data too long for column '{column}' at row {row}")]
     DataTooLong { column: String, row: u64 },
-    /// A text that is not a value of a temporal column.
+    /// A string is not a valid value for a temporal column.
     #[error("Incorrect {kind} value: '{value}' for column '{column}' at row {row}")]
     IncorrectTemporalColumn { kind: &'static str, value: String, column: String, row: u64 },
-    /// A text that is not a value of a numeric or string column.
+    /// A string is not a valid value for a numeric or string column.
     #[error("Incorrect {kind} value: '{value}' for column '{column}' at row {row}")]
     IncorrectColumn { kind: &'static str, value: String, column: String, row: u64 },
-    /// The valid beginning of a text was used, the rest ignored.
+    /// Only a valid prefix of a string was converted; the rest was ignored.
     #[error("Truncated incorrect {kind} value: '{value}'")]
     TruncatedWrong { kind: &'static str, value: String },
-    /// A text cut by CAST.
+    /// CAST truncated a string.
     #[error("Truncated incorrect {kind}({length}) value: '{value}'")]
     TruncatedText { kind: &'static str, length: u32, value: String },
-    /// A text that is no value of this type at all.
+    /// A string is not a valid value of the target type.
     #[error("Incorrect {kind} value: '{value}'")]
     IncorrectValue { kind: &'static str, value: String },
-    /// A number literal beyond DOUBLE.
+    /// A numeric literal exceeds the range of DOUBLE.
     #[error("Illegal {kind} '{value}' value found during parsing")]
     IllegalLiteral { kind: &'static str, value: String },
     /// A literal such as DATE'…' that is not valid.
     #[error("Incorrect {kind} value: '{value}'")]
     WrongLiteral { kind: &'static str, value: String },
-    /// The function cannot use this text.
+    /// A string argument is not valid for the function.
     #[error("Incorrect {kind} value: '{value}' for function {function}")]
     WrongValueForFunction { kind: &'static str, value: String, function: &'static str },
-    /// Arithmetic left the type's range; `kind` is DOUBLE, BIGINT, BIGINT UNSIGNED or DECIMAL.
+    /// An arithmetic result overflowed; `kind` is DOUBLE, BIGINT, BIGINT UNSIGNED or DECIMAL.
     #[error("{kind} value is out of range in '{expr}'")]
     DataOutOfRange { kind: &'static str, expr: String },
     /// Division by zero (a warning unless sql_mode makes it an error).
     #[error("Division by 0")]
     DivisionByZero,
-    /// A logarithm of what has none.
+    /// The argument of a logarithm is outside its domain.
     #[error("Invalid argument for logarithm")]
     InvalidLogarithm,
-    /// The result of date arithmetic is not a date.
+    /// The result of date arithmetic is out of range.
     #[error("Datetime function: {function} field overflow")]
     DatetimeOverflow { function: &'static str },
     /// A wrong number of arguments for a built-in function.
     #[error("Incorrect parameter count in the call to native function '{function}'")]
     WrongParamCount { function: String },
-    /// An argument out of its range.
+    /// An argument is out of range.
     #[error("Incorrect parameters in the call to native function '{function}'")]
     WrongParametersToNative { function: &'static str },
-    /// Text and bytes in one match.
+    /// Binary and nonbinary strings were mixed in a pattern match.
     #[error("Character set '{a}' cannot be used in conjunction with '{b}' in call to {function}.")]
     CharacterSetMismatch { a: &'static str, b: &'static str, function: String },
-    /// Arguments that the function cannot take.
+    /// The arguments are not valid for the function.
     #[error("Incorrect arguments to {function}")]
     WrongArguments { function: String },
-    /// A distance that no frame can have.
+    /// A window frame offset is negative, NULL or not an integer.
     #[error("Window '{window}': frame start or end is negative, NULL or of non-integral type")]
     IllegalFrame { window: String },
-    /// A name that a lock cannot have.
+    /// A user-level lock name is invalid.
     #[error(
         "Incorrect user-level lock name '{name}'. The name is empty, NULL, or can not be expressed in the current character-set."
     )]
     WrongLockName { name: String },
     #[error("User-level lock name '{name}' should not exceed 64 characters.")]
     TooLongLockName { name: String },
-    /// Sessions that wait for each other's locks.
+    /// Waiting for a user-level lock would deadlock.
     #[error(
         "Deadlock found when trying to get user-level lock; try rolling back transaction/releasing locks and restarting lock acquisition."
     )]
     LockDeadlock,
-    /// What the function needs cannot be reached.
+    /// A service that the function depends on is unreachable.
     #[error("{message}")]
     Unreachable { message: String },
     /// No such function.
     #[error("FUNCTION {function} does not exist")]
     FunctionDoesNotExist { function: String },
-    /// A row or a column list where one value was expected, or the other way round.
+    /// An operand has the wrong number of columns.
     #[error("Operand should contain {columns} column(s)")]
     OperandColumns { columns: usize },
-    /// Two collations of equal strength.
+    /// Two operands have conflicting collations of equal coercibility.
     #[error("Illegal mix of collations {collations} for operation '{operation}'")]
     IllegalMix2 { collations: String, operation: String },
-    /// The same of three texts.
+    /// Three operands have conflicting collations.
     #[error("Illegal mix of collations {collations} for operation '{operation}'")]
     IllegalMix3 { collations: String, operation: String },
-    /// Collations that cannot be reconciled.
+    /// More than three operands have conflicting collations.
     #[error("Illegal mix of collations for operation '{operation}'")]
     IllegalMix { operation: String },
-    /// Bits of binary strings are combined one by one.
+    /// The binary string operands of a bitwise operator differ in length.
     #[error("Binary operands of bitwise operators must be of equal length")]
     UnequalBinaryOperands,
     /// No such collation.
@@ -113,13 +113,13 @@ pub enum Error {
     /// The collation belongs to another character set.
     #[error("COLLATION '{collation}' is not valid for CHARACTER SET '{charset}'")]
     CollationCharsetMismatch { collation: String, charset: String },
-    /// Bytes that are not text of the character set.
+    /// A byte sequence is not valid in the character set.
     #[error("Invalid {charset} character string: '{value}'")]
     InvalidCharacterString { charset: &'static str, value: String },
-    /// Text that the target character set cannot hold.
+    /// A string cannot be represented in the target character set.
     #[error("Cannot convert string '{value}' from {from} to {to}")]
     CannotConvertString { value: String, from: &'static str, to: &'static str },
-    /// A result above max_allowed_packet.
+    /// A result exceeds `max_allowed_packet`.
     #[error("Result of {function}() was larger than max_allowed_packet ({limit}) - truncated")]
     ResultTooLarge { function: &'static str, limit: u64 },
     /// GROUP_CONCAT reached group_concat_max_len.
@@ -131,72 +131,72 @@ pub enum Error {
     /// DECIMAL(M,D) with D > M.
     #[error("For float(M,D), double(M,D) or decimal(M,D), M must be >= D (column '{column}').")]
     PrecisionBelowScale { column: String },
-    /// More digits than the type has.
+    /// The precision exceeds the maximum for the type.
     #[error("Too-big precision {precision} specified for '{column}'. Maximum is {max}.")]
     TooBigPrecision { precision: u64, column: String, max: u64 },
-    /// More fractional digits than the type has.
+    /// The scale exceeds the maximum for the type.
     #[error("Too big scale {scale} specified for column '{column}'. Maximum is {max}.")]
     TooBigScale { scale: u64, column: String, max: u64 },
     /// A regular expression that does not parse.
     #[error("{message}")]
     Regexp { code: u16, message: String },
-    /// A text that is no JSON document.
+    /// A string is not valid JSON.
     #[error(
         "Invalid JSON text in argument {argument} to function {function}: \"{message}\" at position {position}."
     )]
     InvalidJson { argument: usize, function: &'static str, message: String, position: usize },
-    /// A scalar of a document that is no value of its column's type in JSON_TABLE.
+    /// A JSON scalar cannot be converted to the type of its JSON_TABLE column.
     #[error("Invalid JSON value for CAST to {kind} from column {column} at row 1")]
     InvalidJsonCast { kind: &'static str, column: String },
-    /// JSON_TABLE found nothing where something must be.
+    /// A required JSON_TABLE column value is missing.
     #[error("Missing value for JSON_TABLE column '{column}'")]
     MissingJsonValue { column: String },
     #[error("Can't store an array or an object in the scalar JSON_TABLE column '{column}'")]
     NoJsonScalar { column: String },
     #[error("Value is out of range for JSON_TABLE's column '{column}'")]
     OutOfRangeOfTable { column: String },
-    /// What a JSON function cannot take.
+    /// A JSON function error, with its MySQL error number.
     #[error("{message}")]
     Json { code: u16, message: String },
-    /// What one function cannot take or tell, with MySQL's number for that.
+    /// A function-specific error, with its MySQL error number.
     #[error("{message}")]
     Refused { code: u16, message: String },
-    /// A built-in that exists in MySQL but not here.
+    /// A MySQL feature that Rutile does not implement.
     #[error("This version of Rutile doesn't yet support '{what}'")]
     NotSupported { what: String },
-    /// The statement took all the memory it may have.
+    /// The statement exceeded its memory quota.
     #[error(
         "Your query has been cancelled due to exceeding the allowed memory limit for a single SQL query. Please try narrowing your query scope or increase rutile_mem_quota_query and try again."
     )]
     MemoryQuotaExceeded,
-    /// The statement was killed or ran out of time.
+    /// The statement was killed or timed out.
     #[error("Query execution was interrupted")]
     Interrupted,
-    /// What a store ended an evaluation with.
+    /// An evaluation error returned by a store's coprocessor.
     #[error("{message}")]
     InStore { code: u16, sqlstate: String, message: String },
-    /// Stored bytes that this crate's encoders do not write.
+    /// Stored data cannot be decoded.
     #[error("Corrupt encoded value: {what}")]
     Corrupt { what: String },
-    /// A fault of ours, or of Arrow below us.
+    /// A bug in Rutile or an unexpected Arrow error.
     #[error("Internal error: {0}")]
     Internal(String),
 }
 
 impl Error {
-    /// [`Error::Refused`]
+    /// Creates an [`Error::Function`].
     #[must_use]
     pub fn refused(code: u16, message: impl Into<String>) -> Error {
         Error::Refused { code, message: message.into() }
     }
 
-    /// MySQL's error number.
+    /// Returns the MySQL error number.
     #[must_use]
     pub fn code(&self) -> u16 {
         self.numbers().0
     }
 
-    /// The SQLSTATE that goes with [`Error::code`].
+    /// Returns the SQLSTATE that corresponds to [`Error::code`].
     #[must_use]
     pub fn sqlstate(&self) -> &'static str {
         self.numbers().1
@@ -265,7 +265,7 @@ impl Error {
     }
 }
 
-/// The SQLSTATE of this text among those that evaluation can end with.
+/// Maps a SQLSTATE that evaluation can produce to a static string, or to `HY000` if it is unknown.
 fn known_state(text: &str) -> &'static str {
     const STATES: [&str; 13] = [
         "01000", "21000", "22001", "22003", "22007", "22008", "22012", "22018", "22032", "22035", "2203F",

@@ -1,7 +1,8 @@
-//! Index values in memcomparable form: the byte order of encoded values is MySQL's order of the values.
+//! Memcomparable encoding of index values: the byte order of encoded values matches MySQL's sort order.
 //!
-//! Each value: a flag byte (`00` NULL, `01` a value), then 8 bytes for integers, doubles and temporals, sign and digits for
-//! DECIMAL, the memcomparable bytes of the collation's sort key for strings. A descending part has all its bytes inverted.
+//! Each value starts with a flag byte (`00` for NULL, `01` otherwise). It is followed by 8 bytes for
+//! integers, doubles and temporal types, a fixed-width signed integer for DECIMAL, or the memcomparable
+//! collation sort key for strings. All bytes of a descending key part are inverted.
 
 use ethnum::I256;
 use rutile_proto::codec;
@@ -14,24 +15,28 @@ use crate::types::{Datum, Decimal, Duration, FieldType, Time};
 const FLAG_NULL: u8 = 0;
 const FLAG_VALUE: u8 = 1;
 
-/// One part of an index.
+/// One key part of an index.
 #[derive(Debug, Clone, Copy)]
 pub struct KeyPart<'a> {
     pub field_type: &'a FieldType,
-    /// Only the first so many characters (bytes if binary) are indexed: `KEY (name(10))`.
+    /// Length of the indexed prefix in characters (bytes for binary strings), as in `KEY (name(10))`.
     pub prefix_len: Option<u32>,
     pub descending: bool,
 }
 
 impl<'a> KeyPart<'a> {
-    /// An ascending part of the whole value.
+    /// Creates an ascending key part without a prefix length.
     #[must_use]
     pub fn new(field_type: &'a FieldType) -> KeyPart<'a> {
         KeyPart { field_type, prefix_len: None, descending: false }
     }
 }
 
-/// Appends a value of the part's type.
+/// Appends the encoding of `value` to `out`.
+///
+/// # Errors
+///
+/// Returns `Internal` if the value does not match the type of the key part.
 pub fn encode(value: &Datum, part: &KeyPart<'_>, out: &mut Vec<u8>) -> Result<()> {
     let start = out.len();
     encode_ascending(value, part, out)?;
@@ -79,13 +84,14 @@ fn prefix<'b>(bytes: &'b [u8], part: &KeyPart<'_>) -> &'b [u8] {
     }
 }
 
-/// Bytes that hold every value of a precision, sign included.
+/// Returns the number of bytes needed for any value of this precision, including the sign.
 fn decimal_size_bytes(precision: u32) -> usize {
     let bits = 256 - pow10(precision).leading_zeros() as usize;
     (bits + 1).div_ceil(8).min(32)
 }
 
-/// Big-endian two's complement of the column's scale, sign bit inverted, in as many bytes as the precision needs.
+/// Encodes a decimal at the column's scale as big-endian two's complement with the sign bit inverted. The
+/// width depends on the precision.
 fn encode_decimal(value: &Decimal, field_type: &FieldType, out: &mut Vec<u8>) {
     let bytes = value.rescale(field_type.decimals).unscaled().to_be_bytes();
     let size = decimal_size_bytes(field_type.decimal_precision());
@@ -94,8 +100,12 @@ fn encode_decimal(value: &Decimal, field_type: &FieldType, out: &mut Vec<u8>) {
     out[start] ^= 0x80;
 }
 
-/// Decodes one value and advances `input`. A string whose collation is not bytewise has only its sort key in the index: `None`, and
-/// the value must come from elsewhere (the index value's restore data, or the row).
+/// Decodes one value and advances `input`. Returns `None` for a string whose key holds only a prefix or a
+/// sort key; the value must then be read from the restore data in the index value, or from the row.
+///
+/// # Errors
+///
+/// Returns `Corrupt` if the key is truncated or malformed.
 pub fn decode(input: &mut &[u8], part: &KeyPart<'_>) -> Result<Option<Datum>> {
     let corrupt = || Error::Corrupt { what: "index key".to_string() };
     let turned: Vec<u8>;
@@ -136,7 +146,7 @@ pub fn decode(input: &mut &[u8], part: &KeyPart<'_>) -> Result<Option<Datum>> {
     }))
 }
 
-/// Can the value be read back from the key?
+/// Returns true if the original value can be decoded from the key.
 #[must_use]
 pub fn is_restorable(part: &KeyPart<'_>) -> bool {
     part.prefix_len.is_none() && (!part.field_type.is_string() || part.field_type.collation.is_bytewise())
@@ -150,7 +160,11 @@ fn decode_decimal(body: &[u8], field_type: &FieldType) -> Decimal {
     Decimal::new(I256::from_be_bytes(whole), field_type.decimals)
 }
 
-/// Length of the encoded value at the front of `input`.
+/// Returns the length of the encoded value at the start of `input`.
+///
+/// # Errors
+///
+/// Returns `Corrupt` if the flag byte is missing or invalid, or a string is unterminated.
 pub fn encoded_len(input: &[u8], part: &KeyPart<'_>) -> Result<usize> {
     let corrupt = || Error::Corrupt { what: "index key".to_string() };
     let turn = |b: u8| if part.descending { !b } else { b };

@@ -1,7 +1,8 @@
-//! JSON_TABLE: the rows that a document is taken for.
+//! JSON_TABLE: expands a document into rows.
 //!
-//! Each value that the table's path finds is a row, or several where nested paths find several values in it. Nested paths side by side
-//! take turns: while one of them fills its columns, those of the others are NULL.
+//! Each value matched by the table's path produces one row, or several if nested paths match several values.
+//! Sibling nested paths are expanded one after another: while one fills its columns, those of the others are
+//! NULL.
 
 use crate::context::EvalContext;
 use crate::convert::assignment::{Target, assign};
@@ -20,9 +21,9 @@ pub struct Table {
 /// One entry of a COLUMNS clause.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Column {
-    /// Counts the rows of its own path.
+    /// FOR ORDINALITY: the row number within the enclosing path.
     Ordinality,
-    /// Whether the path finds anything.
+    /// EXISTS PATH: whether the path matches anything.
     Exists {
         path: Path,
         name: String,
@@ -38,7 +39,7 @@ pub enum Column {
     Nested(Table),
 }
 
-/// What a column gets instead of a value.
+/// The action of an ON EMPTY or ON ERROR clause.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Otherwise {
     Null,
@@ -47,7 +48,7 @@ pub enum Otherwise {
 }
 
 impl Table {
-    /// Columns, nested ones included.
+    /// Returns the number of columns, including nested ones.
     #[must_use]
     pub fn width(&self) -> usize {
         let width = |column: &Column| match column {
@@ -57,7 +58,11 @@ impl Table {
         self.columns.iter().map(width).sum()
     }
 
-    /// Calls `each` with every row of a document.
+    /// Calls `emit` for every row produced by a document.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a column with ERROR ON EMPTY or ERROR ON ERROR has no valid value, or if `emit` fails.
     pub fn rows(
         &self,
         ctx: &EvalContext,
@@ -68,7 +73,7 @@ impl Table {
         self.fill(ctx, document, &mut row, 0, each).map(|_| ())
     }
 
-    /// Fills the columns from `first` on; answers whether there was a row.
+    /// Fills the columns starting at `first` and emits the rows. Returns true if the path matched anything.
     fn fill(
         &self,
         ctx: &EvalContext,
@@ -145,7 +150,11 @@ fn otherwise(ctx: &EvalContext, what: &Otherwise, name: &str, ty: &FieldType, er
     }
 }
 
-/// A value for a column; `ctx` fails on bad values.
+/// Converts a JSON value to a column's type. `ctx` must be configured to fail on bad values.
+///
+/// # Errors
+///
+/// Returns `NoJsonScalar`, `InvalidJsonCast` or `OutOfRangeOfTable` if the value does not fit the column.
 pub fn convert(ctx: &EvalContext, value: &Json, name: &str, ty: &FieldType) -> Result<Datum> {
     let invalid = |kind| Error::InvalidJsonCast { kind, column: name.to_owned() };
     match value {

@@ -1,17 +1,19 @@
-//! MySQL's types, collations, functions and row formats, evaluated over Arrow arrays.
+//! MySQL data types, collations, built-in functions and row formats, evaluated over Arrow arrays.
 //!
-//! - `types`: values and their conversions. `row`, `index_key`: how values are stored.
-//! - `expr`: the typed tree; `eval`: its evaluation over a batch or over one row of datums.
-//! - `func`: the built-in functions; `func::registry` turns a name and arguments into a typed tree, `func::agg` does so for aggregates.
-//! - `store_plan`: what a store runs over its own rows, and how such plans travel.
-//! - `batch`: conditions and computed columns over a batch; `operator`: DataFusion's operators over a stream.
-//! - `coded`: columns of few different values, as stores keep them.
-//! - `memory`: what statements may take, and what they have taken.
-//! - `background`: threads that give way to what clients wait for.
-//! - `xml`: texts as nodes, and XPath.
-//! - `physical`: the tree as a DataFusion `PhysicalExpr`.
+//! - `types`: values and type conversion. `row`, `index_key`: storage encodings.
+//! - `expr`: the typed expression tree. `eval`: evaluation over a batch or a single row.
+//! - `func`: built-in functions. `func::registry` resolves a name and arguments to a typed expression;
+//!   `func::agg` does the same for aggregates.
+//! - `store_plan`: coprocessor plans pushed down to the stores, and their wire format.
+//! - `batch`: filter and projection over a batch. `operator`: runs DataFusion operators over a stream.
+//! - `dictionary`: dictionary-encoded columns, as held in the column cache.
+//! - `memory`: memory quotas and tracking.
+//! - `background`: low-priority threads.
+//! - `xml`: XML parsing and XPath.
+//! - `physical`: adapts an expression to DataFusion's `PhysicalExpr`.
 //!
-//! Invariant: a value of a [`FieldType`] is always held in the Arrow type [`FieldType::arrow`] names, or in a dictionary of that type.
+//! Invariant: a value of a [`FieldType`] is always held in the Arrow type given by [`FieldType::arrow`], or
+//! in a dictionary of that type.
 
 pub mod array;
 pub mod background;

@@ -1,6 +1,6 @@
-//! What the machine, and whoever started this process on it, leaves it.
+//! Detects the memory available to this process from the host and its cgroups.
 
-/// Memory that this process may use: the machine's, or what the control group leaves it of that.
+/// Returns the memory available to this process: the smaller of physical memory and any cgroup limit.
 #[must_use]
 pub fn memory_bytes() -> usize {
     let number = |text: String| text.trim().parse::<usize>().ok();
@@ -12,7 +12,8 @@ pub fn memory_bytes() -> usize {
     limits.iter().filter_map(|file| read(file)).filter_map(number).fold(total, usize::min)
 }
 
-/// Where the limits of a process stand whose control groups are these, as `/proc/self/cgroup` names them: its own and those around it.
+/// Returns the paths of the memory limit files for the cgroups in `groups` (the contents of
+/// `/proc/self/cgroup`) and their ancestors.
 fn limit_files(groups: &str) -> Vec<String> {
     let mut files = Vec::new();
     for line in groups.lines().chain(["0::/", "0:memory:/"]) {

@@ -1,8 +1,9 @@
-//! Memory that statements take: whatever grows with data is charged before it is taken.
+//! Statement memory tracking: every allocation that grows with the data is charged before it is made.
 //!
-//! A server has one [`Budget`]. Each statement has a [`Memory`] within it, with a quota of its own; over either of them a charge fails,
-//! and with it that statement alone (error 8175). DataFusion's operators reserve from the same object, and write to disk before they
-//! fail. What outlives its statement (rows behind a cursor, a transaction's writes) keeps its [`Reservation`].
+//! A server has one [`MemoryBudget`], and each statement has a [`MemoryTracker`] with its own quota within
+//! that budget. A charge that exceeds either limit fails only that statement (error 8175). DataFusion
+//! operators reserve from the same tracker and spill to disk before they fail. Data that outlives its
+//! statement, such as cursor rows or transaction writes, keeps its [`Reservation`].
 
 use std::fmt;
 use std::sync::Arc;
@@ -13,7 +14,7 @@ use datafusion_execution::memory_pool::{MemoryLimit, MemoryPool, MemoryReservati
 
 use crate::error::{Error, Result};
 
-/// What all statements of a server may take together.
+/// Server-wide memory limit shared by all statements.
 #[derive(Debug)]
 pub struct Budget {
     limit_bytes: usize,
@@ -21,26 +22,26 @@ pub struct Budget {
 }
 
 impl Budget {
-    /// A budget of so many bytes.
+    /// Creates a budget of `limit_bytes`.
     #[must_use]
     pub fn new(limit_bytes: usize) -> Arc<Budget> {
         Arc::new(Budget { limit_bytes, used_bytes: AtomicUsize::new(0) })
     }
 
-    /// What may be taken.
+    /// Returns the limit.
     #[must_use]
     pub fn limit_bytes(&self) -> usize {
         self.limit_bytes
     }
 
-    /// What is taken.
+    /// Returns the bytes currently charged by all statements.
     #[must_use]
     pub fn used_bytes(&self) -> usize {
         self.used_bytes.load(Ordering::Relaxed)
     }
 }
 
-/// What one statement has taken. Everything goes back when it is dropped.
+/// Tracks the memory used by one statement. Dropping it returns all charges to the budget.
 #[derive(Debug)]
 pub struct Memory {
     budget: Option<Arc<Budget>>,
@@ -54,32 +55,36 @@ impl Default for Memory {
     }
 }
 
-/// Adds to a counter unless that takes it over its limit.
+/// Adds `bytes` to a counter unless the sum would exceed the limit. Returns true on success.
 fn add(counter: &AtomicUsize, bytes: usize, limit_bytes: usize) -> bool {
     let sum = |used: usize| used.checked_add(bytes).filter(|sum| *sum <= limit_bytes);
     counter.fetch_update(Ordering::Relaxed, Ordering::Relaxed, sum).is_ok()
 }
 
 impl Memory {
-    /// Of a statement that shares with nobody.
+    /// Creates a standalone tracker that is not part of a budget.
     #[must_use]
     pub fn with_quota(quota_bytes: usize) -> Memory {
         Memory { budget: None, quota_bytes, used_bytes: AtomicUsize::new(0) }
     }
 
-    /// Of one among others.
+    /// Creates a tracker that also charges the server-wide budget.
     #[must_use]
     pub fn within(budget: &Arc<Budget>, quota_bytes: usize) -> Memory {
         Memory { budget: Some(Arc::clone(budget)), quota_bytes, used_bytes: AtomicUsize::new(0) }
     }
 
-    /// Of another statement of the same server.
+    /// Creates a tracker for another statement that shares this tracker's budget.
     #[must_use]
     pub fn beside(&self, quota_bytes: usize) -> Memory {
         Memory { budget: self.budget.clone(), quota_bytes, used_bytes: AtomicUsize::new(0) }
     }
 
-    /// Charges what is about to be taken.
+    /// Charges memory that is about to be allocated.
+    ///
+    /// # Errors
+    ///
+    /// Returns `MemoryQuotaExceeded` if the statement quota or the server budget would be exceeded.
     pub fn grow(&self, bytes: usize) -> Result<()> {
         if !add(&self.used_bytes, bytes, self.quota_bytes) {
             return Err(Error::MemoryQuotaExceeded);
@@ -93,7 +98,7 @@ impl Memory {
         Ok(())
     }
 
-    /// Charges what was taken already, over the limits if need be.
+    /// Charges memory that is already allocated, ignoring the limits.
     fn take(&self, bytes: usize) {
         self.used_bytes.fetch_add(bytes, Ordering::Relaxed);
         if let Some(budget) = &self.budget {
@@ -101,7 +106,7 @@ impl Memory {
         }
     }
 
-    /// Gives back what was charged.
+    /// Releases previously charged memory.
     pub fn shrink(&self, bytes: usize) {
         self.used_bytes.fetch_sub(bytes, Ordering::Relaxed);
         if let Some(budget) = &self.budget {
@@ -109,26 +114,30 @@ impl Memory {
         }
     }
 
-    /// Fails if there is no room for something that lives for a moment only.
+    /// Checks that a short-lived allocation fits, without keeping it charged.
+    ///
+    /// # Errors
+    ///
+    /// Returns `MemoryQuotaExceeded` if it does not fit.
     pub fn has_room(&self, bytes: usize) -> Result<()> {
         self.grow(bytes)?;
         self.shrink(bytes);
         Ok(())
     }
 
-    /// Charges that go back together when the answer is dropped.
+    /// Returns an empty reservation, which releases its charges when dropped.
     #[must_use]
     pub fn reserve(self: &Arc<Self>) -> Reservation {
         Reservation { memory: Arc::clone(self), bytes: 0 }
     }
 
-    /// What is charged at present.
+    /// Returns the bytes currently charged.
     #[must_use]
     pub fn used_bytes(&self) -> usize {
         self.used_bytes.load(Ordering::Relaxed)
     }
 
-    /// What may be charged.
+    /// Returns the statement's memory quota.
     #[must_use]
     pub fn quota_bytes(&self) -> usize {
         self.quota_bytes
@@ -143,7 +152,7 @@ impl Drop for Memory {
     }
 }
 
-/// A part of a statement's memory that goes back when it is dropped.
+/// A share of a statement's memory that is released on drop.
 #[derive(Debug)]
 pub struct Reservation {
     memory: Arc<Memory>,
@@ -151,14 +160,22 @@ pub struct Reservation {
 }
 
 impl Reservation {
-    /// Charges more.
+    /// Grows the reservation by `bytes`.
+    ///
+    /// # Errors
+    ///
+    /// Returns `MemoryQuotaExceeded` if the statement quota or the server budget would be exceeded.
     pub fn grow(&mut self, bytes: usize) -> Result<()> {
         self.memory.grow(bytes)?;
         self.bytes += bytes;
         Ok(())
     }
 
-    /// Charges or gives back what is missing to `bytes`.
+    /// Grows or shrinks the reservation to `bytes`.
+    ///
+    /// # Errors
+    ///
+    /// Returns `MemoryQuotaExceeded` if growing would exceed a limit.
     pub fn resize(&mut self, bytes: usize) -> Result<()> {
         match bytes.checked_sub(self.bytes) {
             Some(more) => self.grow(more),
@@ -170,14 +187,14 @@ impl Reservation {
         }
     }
 
-    /// As [`Reservation::resize`], of what was taken already: this cannot fail.
+    /// Like [`Reservation::resize`], but ignores the limits. For memory that is already allocated.
     pub fn set(&mut self, bytes: usize) {
         self.memory.take(bytes);
         self.memory.shrink(self.bytes);
         self.bytes = bytes;
     }
 
-    /// What it holds.
+    /// Returns the size of the reservation.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.bytes
@@ -210,12 +227,13 @@ impl MemoryPool for Memory {
     }
 
     fn try_grow(&self, _: &MemoryReservation, additional: usize) -> DfResult<()> {
-        // Operators take what there is before they write to disk; whoever computes their input needs room, too.
+        // Operators use all the memory they can get before spilling, so leave headroom for computing their
+        // input.
         let operators_max = self.quota_bytes - self.quota_bytes / 4;
         if self.used_bytes().saturating_add(additional) > operators_max {
             return Err(DataFusionError::ResourcesExhausted(self.to_string()));
         }
-        // Operators that can write to disk look for this very error.
+        // Operators that can spill match on this error variant.
         Memory::grow(self, additional).map_err(|error| DataFusionError::ResourcesExhausted(error.to_string()))
     }
 
@@ -228,13 +246,14 @@ impl MemoryPool for Memory {
     }
 }
 
-/// A statement's memory as one sort sees it. The rows that it gathers take a third at most: their sorted copies and their keys, which
-/// may be longer than they are, come on top when they are merged, and then it is too late to write them to disk.
+/// Memory pool for one sort. Buffered rows may use at most a third of the statement's quota: merging also
+/// needs their sorted copies and sort keys, which can be larger than the rows, and at that point it is too
+/// late to spill.
 #[derive(Debug)]
 pub struct SortMemory(Arc<Memory>);
 
 impl SortMemory {
-    /// Of a statement.
+    /// Creates a pool on top of a statement's tracker.
     #[must_use]
     pub fn new(memory: &Arc<Memory>) -> SortMemory {
         SortMemory(Arc::clone(memory))
@@ -295,7 +314,7 @@ mod tests {
         assert_eq!(budget.used_bytes(), 70);
         drop(a);
         assert_eq!(budget.used_bytes(), 10);
-        // What outlives its statement stays charged.
+        // A reservation that outlives its statement stays charged.
         drop(b);
         assert_eq!(budget.used_bytes(), 10);
         rows.set(200);

@@ -1,4 +1,4 @@
-//! Running one of DataFusion's operators over a stream of rows.
+//! Runs a single DataFusion operator over a stream of batches.
 
 use std::fmt;
 use std::sync::{Arc, LazyLock};
@@ -29,15 +29,15 @@ use parking_lot::Mutex;
 use crate::error::Result;
 use crate::memory::{Memory, SortMemory};
 
-/// Rows per batch.
+/// Maximum number of rows per batch.
 pub const BATCH_ROWS_MAX: usize = 8192;
 
-/// A context for one statement's operators, which take the statement's memory.
+/// Creates a task context whose operators charge the statement's memory tracker.
 pub fn task_context(memory: &Arc<Memory>) -> Arc<TaskContext> {
     context_over(memory, Arc::clone(memory) as _)
 }
 
-/// The same for a sort.
+/// Creates a task context for a sort, using the `SortMemory` pool.
 #[must_use]
 pub fn sort_context(memory: &Arc<Memory>) -> Arc<TaskContext> {
     context_over(memory, Arc::new(SortMemory::new(memory)))
@@ -47,7 +47,7 @@ fn context_over(memory: &Memory, pool: Arc<dyn MemoryPool>) -> Arc<TaskContext> 
     static CONFIG: LazyLock<SessionConfig> =
         LazyLock::new(|| SessionConfig::new().with_batch_size(BATCH_ROWS_MAX).with_target_partitions(1));
     static RUNTIME: LazyLock<RuntimeEnv> = LazyLock::new(RuntimeEnv::default);
-    // What a sort keeps free to merge what it wrote to disk.
+    // Memory that a sort reserves for merging its spill files.
     let merging_bytes = memory.quota_bytes() / 8;
     let config = match merging_bytes < CONFIG.options().execution.sort_spill_reservation_bytes {
         true => CONFIG.clone().with_sort_spill_reservation_bytes(merging_bytes),
@@ -66,12 +66,21 @@ fn context_over(memory: &Memory, pool: Arc<dyn MemoryPool>) -> Arc<TaskContext> 
     ))
 }
 
-/// Runs an operator whose inputs were made by [`input`].
+/// Executes an operator whose inputs were created by [`input`].
+///
+/// # Errors
+///
+/// Fails if DataFusion cannot start the operator.
 pub fn execute(operator: Arc<dyn ExecutionPlan>, task: &Arc<TaskContext>) -> Result<Batches> {
     Ok(operator.execute(0, Arc::clone(task))?.boxed())
 }
 
-/// The first rows in an order; those with equal keys as they came, so that the pages of a result neither repeat nor lose rows.
+/// Sorts rows and returns the first `fetch` of them. The sort is stable, so paginated queries neither repeat
+/// nor skip rows.
+///
+/// # Errors
+///
+/// Fails if DataFusion cannot start the sort.
 pub fn first_rows(
     rows: Batches,
     schema: &SchemaRef,
@@ -104,7 +113,7 @@ pub fn first_rows(
     Ok(sorted.boxed())
 }
 
-/// A stream as an operator's input. It can be read once.
+/// Wraps a stream as an operator input that can be executed once.
 #[must_use]
 pub fn input(stream: Batches, schema: SchemaRef) -> Arc<dyn ExecutionPlan> {
     let properties = PlanProperties::new(
@@ -171,10 +180,10 @@ impl ExecutionPlan for Input {
 
     fn execute(&self, _: usize, _: Arc<TaskContext>) -> DfResult<SendableRecordBatchStream> {
         let stream = self.stream.lock().take();
-        let stream = stream.ok_or_else(|| DataFusionError::Internal("an input was read twice".to_owned()))?;
+        let stream = stream.ok_or_else(|| DataFusionError::Internal("operator input was executed twice".to_owned()))?;
         Ok(Box::pin(RecordBatchStreamAdapter::new(Arc::clone(&self.schema), stream)))
     }
 }
 
-/// Rows on their way.
+/// A stream of record batches.
 pub type Batches = BoxStream<'static, DfResult<RecordBatch>>;

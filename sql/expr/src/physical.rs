@@ -1,4 +1,4 @@
-//! An expression as a DataFusion `PhysicalExpr`.
+//! Adapts an expression to DataFusion's `PhysicalExpr`.
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
@@ -14,17 +14,19 @@ use crate::context::EvalContext;
 use crate::expr::{Expr, Volatility};
 use crate::types::FieldType;
 
-/// An expression with the context it runs in. Equality looks at the expression only: plans of one statement share one context.
+/// An expression together with its evaluation context. Equality ignores the context, which all plans of a
+/// statement share.
 #[derive(Clone)]
 pub struct PhysicalExpression {
     expr: Arc<Expr>,
     ctx: Arc<EvalContext>,
-    /// Answer truth as `Boolean` instead of 1 and 0.
+    /// If set, the result is `Boolean` rather than 1 or 0.
     predicate: bool,
 }
 
 impl PhysicalExpression {
-    /// A value. A bare column becomes DataFusion's own column expression, which its operators know to optimize.
+    /// Wraps a value expression. A plain column becomes DataFusion's native column expression, which its
+    /// operators can optimize.
     #[must_use]
     pub fn value(expr: Expr, ctx: &Arc<EvalContext>) -> Arc<dyn PhysicalExpr> {
         if let Expr::Column { index, name, .. } = &expr {
@@ -33,7 +35,7 @@ impl PhysicalExpression {
         Arc::new(PhysicalExpression { expr: Arc::new(expr), ctx: ctx.clone(), predicate: false })
     }
 
-    /// A value over an input of this schema, whose names bare columns take.
+    /// Wraps a value expression, taking the name of a plain column from the `input` schema.
     #[must_use]
     pub fn over(expr: Expr, input: &Schema, ctx: &Arc<EvalContext>) -> Arc<dyn PhysicalExpr> {
         match &expr {
@@ -45,25 +47,26 @@ impl PhysicalExpression {
         }
     }
 
-    /// A condition: `Boolean`.
+    /// Wraps a predicate, whose result is `Boolean`.
     #[must_use]
     pub fn predicate(expr: Expr, ctx: &Arc<EvalContext>) -> Arc<dyn PhysicalExpr> {
         Arc::new(PhysicalExpression { expr: Arc::new(expr), ctx: ctx.clone(), predicate: true })
     }
 
-    /// What to group, join or sort by: the value itself where its Arrow type compares as MySQL does, else its sort key.
+    /// Wraps a grouping, join or sort key: the value itself if its Arrow type compares as in MySQL, otherwise
+    /// its sort key.
     #[must_use]
     pub fn key(expr: Expr, ctx: &Arc<EvalContext>) -> Arc<dyn PhysicalExpr> {
         PhysicalExpression::value(crate::registry::sort_key(expr), ctx)
     }
 
-    /// The expression.
+    /// Returns the wrapped expression.
     #[must_use]
     pub fn expr(&self) -> &Expr {
         &self.expr
     }
 
-    /// The MySQL type of its values.
+    /// Returns the MySQL type of the result.
     #[must_use]
     pub fn field_type(&self) -> &FieldType {
         self.expr.field_type()
@@ -104,12 +107,12 @@ impl PhysicalExpr for PhysicalExpression {
     }
 
     fn nullable(&self, _input_schema: &Schema) -> DfResult<bool> {
-        // Outer joins and lenient conversions make NULLs of what was declared NOT NULL: promise nothing.
+        // Outer joins and lenient conversions can produce NULL even for NOT NULL types.
         Ok(true)
     }
 
     fn evaluate(&self, batch: &RecordBatch) -> DfResult<ColumnarValue> {
-        // A join may ask again and again before it reads its input's next batch.
+        // A join may evaluate this many times before it polls its input again.
         self.ctx.check_killed()?;
         if self.predicate {
             return Ok(ColumnarValue::Array(Arc::new(self.expr.eval_predicate(&self.ctx, batch)?)));

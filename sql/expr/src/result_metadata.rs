@@ -1,19 +1,19 @@
-//! What a client is told of an expression's type, and what CREATE TABLE … SELECT makes a column of: lengths, and whether NULL is possible,
-//! as MySQL derives them. Evaluation does not depend on it.
+//! Result metadata: the length and nullability of an expression as MySQL derives them. They are reported to
+//! clients and define the columns of CREATE TABLE … SELECT. Evaluation does not depend on them.
 
 use crate::expr::{Call, Expr};
 use crate::types::field_type::{Family, LENGTH_UNSPECIFIED};
 use crate::types::{Datum, FieldType, MysqlType};
 
-/// Digits and sign of a BIGINT.
+/// Display width of a BIGINT, including the sign.
 const BIGINT_CHARS: u32 = 21;
-/// A DOUBLE as text.
+/// Display width of a DOUBLE.
 const DOUBLE_CHARS: u32 = 23;
-/// Characters of a text whose length only the values tell.
+/// Length reported for a string whose length depends on the argument values.
 const LONG_TEXT_CHARS: u32 = 16_777_216;
 
-/// The expression's type with MySQL's length and nullability; values are kept as by the type that it has itself. In `strict` mode most
-/// functions that give a text may give NULL instead.
+/// Returns the expression's type with MySQL's length and nullability; the value representation is unchanged.
+/// In `strict` mode most string functions are nullable.
 #[must_use]
 pub fn shown_type(expr: &Expr, strict: bool) -> FieldType {
     match expr {
@@ -69,7 +69,7 @@ fn of_call(call: &Call, strict: bool) -> FieldType {
     }
 }
 
-/// Is the function never NULL but for a NULL argument?
+/// Returns true if the function returns NULL only for a NULL argument.
 fn is_total(name: &str) -> bool {
     const OPERATORS: &[&str] = &[
         "+",
@@ -140,12 +140,12 @@ fn is_total(name: &str) -> bool {
     OPERATORS.contains(&name) || FUNCTIONS.contains(&name)
 }
 
-/// The same of functions that give a text, whatever the mode.
+/// Returns true if the string function returns NULL only for a NULL argument, in any SQL mode.
 fn has_text(name: &str) -> bool {
     matches!(name, "make_set" | "setvar" | "greatest" | "least" | "version")
 }
 
-/// And of those that may fail to, in strict mode.
+/// Returns true if the string function returns NULL only for a NULL argument, except in strict mode.
 fn is_total_text(name: &str) -> bool {
     const FUNCTIONS: &[&str] = &[
         "bin",
@@ -174,10 +174,10 @@ fn is_total_text(name: &str) -> bool {
     FUNCTIONS.contains(&name)
 }
 
-/// The digits of an operand of arithmetic.
+/// Returns the number of digits of an arithmetic operand.
 fn digits(expr: &Expr, shown: &FieldType) -> u32 {
     match expr {
-        // A date or time became a number.
+        // A temporal value cast to a number.
         Expr::Call(call) if call.func.name == "cast" && call.args[0].field_type().is_temporal() => {
             call.args[0].field_type().decimal_precision()
         }
@@ -185,7 +185,7 @@ fn digits(expr: &Expr, shown: &FieldType) -> u32 {
     }
 }
 
-/// The width of an integer result; `None` where it is what the type says.
+/// Returns the display width of an integer result, or `None` to use that of the type.
 fn int_chars(call: &Call, args: &[FieldType]) -> Option<u32> {
     let digits = |place: usize| digits(&call.args[place], &args[place]);
     let sign = u32::from(!call.field_type.unsigned);
@@ -199,7 +199,7 @@ fn int_chars(call: &Call, args: &[FieldType]) -> Option<u32> {
         "abs" => args[0].flen,
         "setvar" | "nullif" => args.last()?.flen,
         "greatest" | "least" | "coalesce" => widest(args)?,
-        // Never short enough for an INT column.
+        // Always too wide for an INT column.
         "ifnull" => widest(args)?.max(12),
         "if" => widest(&args[1..])?,
         "case" => {
@@ -249,7 +249,7 @@ fn text_of(expr: &Expr) -> Option<&str> {
     }
 }
 
-/// The number that a constant argument is.
+/// Returns the value of an integer constant.
 fn number_of(expr: &Expr) -> Option<i64> {
     match expr {
         Expr::Literal { value: Datum::Int(number), .. } => Some(*number),
@@ -259,15 +259,15 @@ fn number_of(expr: &Expr) -> Option<i64> {
     }
 }
 
-/// A length given as an argument; a negative one is none.
+/// Returns the value of a constant length argument. Negative lengths count as zero.
 fn length_of(expr: &Expr) -> Option<u32> {
     number_of(expr).map(|number| u32::try_from(number.max(0)).unwrap_or(LENGTH_UNSPECIFIED))
 }
 
-/// The most characters that a text has; `None` where it is what the type says.
+/// Returns the maximum length of a string result in characters, or `None` to use that of the type.
 fn text_chars(call: &Call, args: &[FieldType]) -> Option<u32> {
     let chars = |place: usize| args.get(place).map_or(0, FieldType::display_length);
-    // What became a text by itself has a byte for each character.
+    // A value implicitly converted to a string has one byte per character.
     let was_text = |place: usize| match call.args.get(place) {
         Some(Expr::Call(inner)) if inner.func.name == "cast" => inner.args[0].field_type().is_string(),
         _ => args[place].is_string(),
@@ -362,7 +362,7 @@ fn text_chars(call: &Call, args: &[FieldType]) -> Option<u32> {
     })
 }
 
-/// The most characters that DATE_FORMAT makes of a format.
+/// Returns the maximum length in characters of the DATE_FORMAT output for `format`.
 fn format_chars(format: &str) -> u32 {
     let mut chars = format.chars();
     let mut length = 0u32;

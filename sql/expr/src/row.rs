@@ -1,13 +1,21 @@
-//! The stored form of a row's values.
+//! Row encoding, similar to TiDB's row format v2.
 //!
 //! ```text
 //! version (1 byte = 1) | flags (1: large) | present count u16 | null count u16
-//! | ids of present columns, ascending | ids of NULL columns, ascending | end offsets of the values | values
+//! | ids of present columns, ascending | ids of NULL columns, ascending
+//! | end offsets of the values | values
 //! ```
-//! Ids are u8 and offsets u16; with flag `large` both are u32. Everything is little-endian. A column that is in neither list was added
-//! after the row was written: it reads as its default. Values: integers in the fewest of 1, 2, 4 or 8 bytes; Int64 sign-extended;
-//! DOUBLE 8 bytes; DECIMAL scale byte then the two's complement digits in the fewest bytes; DATE, DATETIME and TIMESTAMP the packed 8 bytes;
-//! TIME 8 bytes; strings as they are.
+//!
+//! Ids are u8 and offsets u16; with the `large` flag both are u32. All numbers are little-endian. A column in
+//! neither list was added after the row was written and reads as its default.
+//!
+//! Values are encoded as follows:
+//!
+//! - Integers: the shortest of 1, 2, 4 or 8 bytes; signed values are sign-extended when read.
+//! - DOUBLE and TIME: 8 bytes.
+//! - DECIMAL: a scale byte, then the unscaled value as minimal two's complement.
+//! - DATE, DATETIME and TIMESTAMP: the packed 8 bytes.
+//! - Strings: the raw bytes.
 
 use std::collections::HashMap;
 
@@ -22,7 +30,7 @@ const VERSION: u8 = 1;
 const LARGE: u8 = 1;
 const HEADER_SIZE_BYTES: usize = 6;
 
-/// Encodes one row: column ids with their values, in any order. NULLs are listed by id only.
+/// Encodes a row from column ids and values, given in any order. Only the id is stored for a NULL.
 pub fn encode(columns: &[(i64, &Datum)], out: &mut Vec<u8>) {
     let mut present: Vec<(u32, &Datum)> = Vec::with_capacity(columns.len());
     let mut nulls: Vec<u32> = Vec::new();
@@ -67,7 +75,7 @@ fn push_uint(value: u64, out: &mut Vec<u8>) {
     out.extend_from_slice(&value.to_le_bytes()[..len]);
 }
 
-/// Appends one value's bytes (not NULL).
+/// Appends the encoding of a non-NULL value.
 fn encode_value(value: &Datum, out: &mut Vec<u8>) {
     match value {
         Datum::Null => {}
@@ -94,7 +102,11 @@ fn corrupt(what: &str) -> Error {
     Error::Corrupt { what: format!("row: {what}") }
 }
 
-/// A stored signed integer.
+/// Decodes a signed integer.
+///
+/// # Errors
+///
+/// Returns `Corrupt` if the length is not 1, 2, 4 or 8 bytes.
 pub fn int_of(bytes: &[u8]) -> Result<i64> {
     Ok(match bytes {
         [a] => i64::from(*a as i8),
@@ -104,7 +116,11 @@ pub fn int_of(bytes: &[u8]) -> Result<i64> {
     })
 }
 
-/// A stored unsigned integer.
+/// Decodes an unsigned integer.
+///
+/// # Errors
+///
+/// Returns `Corrupt` if the length is not 1, 2, 4 or 8 bytes.
 pub fn uint_of(bytes: &[u8]) -> Result<u64> {
     Ok(match bytes {
         [a] => u64::from(*a),
@@ -144,7 +160,7 @@ fn decode_value(bytes: &[u8], field_type: &FieldType) -> Result<Datum> {
     })
 }
 
-/// A stored row, opened: finds columns without decoding the rest.
+/// A view of an encoded row that looks up individual columns without decoding the rest.
 #[derive(Clone, Copy)]
 pub struct RowView<'a> {
     large: bool,
@@ -154,17 +170,21 @@ pub struct RowView<'a> {
     values: &'a [u8],
 }
 
-/// What a row holds for a column.
+/// The stored state of one column in a row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Cell<'a> {
-    /// Not in the row: it was written before the column existed.
+    /// The row was written before the column was added.
     Missing,
     Null,
     Value(&'a [u8]),
 }
 
 impl<'a> RowView<'a> {
-    /// Opens an encoded row.
+    /// Parses the header of an encoded row.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Corrupt` if the version is unknown or the row is truncated.
     pub fn new(row: &'a [u8]) -> Result<RowView<'a>> {
         if row.len() < HEADER_SIZE_BYTES || row[0] != VERSION {
             return Err(corrupt("header"));
@@ -193,7 +213,7 @@ impl<'a> RowView<'a> {
             let ids = ids.as_chunks::<4>().0;
             ids.binary_search_by_key(&id, |bytes| u32::from_le_bytes(*bytes)).ok()
         } else {
-            // Rows are short: a scan beats a search.
+            // Rows are short, so a linear scan is faster than a binary search.
             ids.iter().position(|x| u32::from(*x) == id)
         }
     }
@@ -208,7 +228,11 @@ impl<'a> RowView<'a> {
         }
     }
 
-    /// What the row holds for a column id.
+    /// Looks up a column by id.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Corrupt` if the column id or the value offsets are invalid.
     pub fn cell(&self, column_id: i64) -> Result<Cell<'a>> {
         let id = u32::try_from(column_id).map_err(|_| corrupt("column id"))?;
         if let Some(index) = self.find(self.present, id) {
@@ -219,7 +243,12 @@ impl<'a> RowView<'a> {
         Ok(if self.find(self.nulls, id).is_some() { Cell::Null } else { Cell::Missing })
     }
 
-    /// As [`RowView::cell`]; `hint` is where the column stood in the row before, which it most likely does here, too.
+    /// Like [`RowView::cell`], but first tries `hint`, the position of the column in the previous row, and
+    /// updates it.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Corrupt` if the column id or the value offsets are invalid.
     pub fn cell_near(&self, column_id: i64, hint: &mut usize) -> Result<Cell<'a>> {
         if !self.large && self.present.get(*hint).is_some_and(|id| i64::from(*id) == column_id) {
             let start = if *hint == 0 { 0 } else { self.end(*hint - 1) };
@@ -234,7 +263,11 @@ impl<'a> RowView<'a> {
         self.cell(column_id)
     }
 
-    /// A column's value; `missing` is what a row from before the column existed reads as.
+    /// Decodes a column's value. Returns `missing` if the row was written before the column was added.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Corrupt` if the value cannot be decoded as `field_type`.
     pub fn datum(&self, column_id: i64, field_type: &FieldType, missing: &Datum) -> Result<Datum> {
         match self.cell(column_id)? {
             Cell::Missing => Ok(missing.clone()),
@@ -244,7 +277,12 @@ impl<'a> RowView<'a> {
     }
 }
 
-/// Decodes columns of one row to datums; `missing` as for [`RowView::datum`].
+/// Decodes the given columns of a row. `missing` holds the defaults for columns added after the row was
+/// written.
+///
+/// # Errors
+///
+/// Returns `Corrupt` if the row or one of the values is malformed.
 pub fn decode(row: &[u8], columns: &[(i64, FieldType)], missing: &HashMap<i64, Datum>) -> Result<Vec<Datum>> {
     let view = RowView::new(row)?;
     let value = |(id, field_type): &(i64, FieldType)| {
@@ -253,7 +291,7 @@ pub fn decode(row: &[u8], columns: &[(i64, FieldType)], missing: &HashMap<i64, D
     columns.iter().map(value).collect()
 }
 
-/// Up to 16 bytes of two's complement.
+/// Decodes up to 16 bytes of little-endian two's complement.
 fn i128_of(digits: &[u8]) -> Result<i128> {
     let last = digits.last().ok_or_else(|| corrupt("empty decimal"))?;
     let mut whole = [if last & 0x80 != 0 { 0xFF } else { 0 }; 16];
@@ -261,7 +299,7 @@ fn i128_of(digits: &[u8]) -> Result<i128> {
     Ok(i128::from_le_bytes(whole))
 }
 
-/// Appends a stored value without making a datum of it where that saves an allocation.
+/// Appends an encoded value to a builder, bypassing `Datum` where that saves an allocation.
 pub(crate) fn push_bytes(builder: &mut ColumnBuilder, bytes: &[u8], field_type: &FieldType) -> Result<()> {
     match builder {
         ColumnBuilder::Int(b) => b.append_value(int_of(bytes)?),

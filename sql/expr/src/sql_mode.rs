@@ -11,7 +11,7 @@ macro_rules! sql_modes {
         impl SqlMode {
             $(#[doc = stringify!($name)] pub const $name: SqlMode = SqlMode(1 << $bit);)*
 
-            /// Names of the plain modes, in MySQL's order.
+            /// Names of the individual modes, in MySQL's order.
             pub const NAMES: &'static [(&'static str, SqlMode)] = &[$((stringify!($name), SqlMode(1 << $bit)),)*];
         }
     };
@@ -52,7 +52,7 @@ impl SqlMode {
             | SqlMode::NO_ENGINE_SUBSTITUTION.0,
     );
 
-    /// Are all of `flags` set?
+    /// Returns true if all of `flags` are set.
     #[must_use]
     pub const fn contains(self, flags: SqlMode) -> bool {
         self.0 & flags.0 == flags.0
@@ -63,13 +63,17 @@ impl SqlMode {
         SqlMode(self.0 & !flags.0)
     }
 
-    /// STRICT_TRANS_TABLES or STRICT_ALL_TABLES.
+    /// Returns true if STRICT_TRANS_TABLES or STRICT_ALL_TABLES is set.
     #[must_use]
     pub const fn is_strict(self) -> bool {
         self.0 & (SqlMode::STRICT_TRANS_TABLES.0 | SqlMode::STRICT_ALL_TABLES.0) != 0
     }
 
-    /// Parses a comma-separated list; `Err` holds the unknown name.
+    /// Parses a comma-separated list of mode names.
+    ///
+    /// # Errors
+    ///
+    /// Returns the first unknown name.
     pub fn parse(text: &str) -> Result<SqlMode, String> {
         let mut mode = SqlMode::default();
         for name in text.split(',').map(str::trim).filter(|n| !n.is_empty()) {
@@ -79,7 +83,7 @@ impl SqlMode {
         Ok(mode.expanded())
     }
 
-    /// The combination modes ANSI and TRADITIONAL bring others along.
+    /// Adds the modes implied by the combination modes ANSI and TRADITIONAL.
     fn expanded(mut self) -> SqlMode {
         if self.contains(SqlMode::ANSI) {
             self.0 |= SqlMode::REAL_AS_FLOAT.0

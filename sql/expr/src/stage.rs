@@ -1,11 +1,12 @@
-//! What a statement does at the moment, for whoever looks on.
+//! Execution stage of a running statement, for SHOW PROCESSLIST.
 
 use std::borrow::Cow;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
-/// What a connection's statement does or waits for now, as SHOW PROCESSLIST tells it; empty for nothing special.
+/// The current activity of a connection's statement, as shown in the State column of SHOW PROCESSLIST (empty
+/// by default), and its count of examined rows.
 #[derive(Debug, Default)]
 pub struct Stage {
     text: Mutex<Cow<'static, str>>,
@@ -13,30 +14,30 @@ pub struct Stage {
 }
 
 impl Stage {
-    /// Shows `text` until the answer is dropped.
+    /// Sets the stage to `text` until the returned guard is dropped.
     #[must_use]
     pub fn enter(&self, text: impl Into<Cow<'static, str>>) -> StageGuard<'_> {
         let before = std::mem::replace(&mut *self.text.lock(), text.into());
         StageGuard { stage: self, before }
     }
 
-    /// So many rows or index entries more were looked at.
+    /// Adds to the number of examined rows and index entries.
     pub fn examine(&self, rows: u64) {
         self.examined.fetch_add(rows, Ordering::Relaxed);
     }
 
-    /// How many they were since the last time.
+    /// Returns the number of examined rows and resets it.
     pub fn take_examined(&self) -> u64 {
         self.examined.swap(0, Ordering::Relaxed)
     }
 
-    /// The text to show.
+    /// Returns the current stage text.
     pub fn text(&self) -> Cow<'static, str> {
         self.text.lock().clone()
     }
 }
 
-/// Ends a [`Stage`]'s text: what was shown before is shown again.
+/// Restores the previous text of an [`ExecutionStage`] when dropped.
 #[derive(Debug)]
 pub struct StageGuard<'a> {
     stage: &'a Stage,

@@ -1,4 +1,5 @@
-//! The audit log: log-ins, refused ones too, and statements about accounts, privileges and backups. A line of JSON each, without secrets.
+//! The audit log: successful and failed logins, and statements on accounts, privileges and backups. Each
+//! event is one line of JSON with secrets redacted.
 
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
@@ -7,24 +8,24 @@ use std::path::{Path, PathBuf};
 use parking_lot::Mutex;
 use serde::Serialize;
 
-/// A longer file gets the ending `.1`, in place of the one before.
+/// Size at which the file is rotated to the suffix `.1`, replacing the previous one.
 const FILE_BYTES_MAX: u64 = 256 << 20;
-/// Strangers choose the names that they try.
+/// User names are truncated because unauthenticated clients choose them.
 const USER_BYTES_MAX: usize = 128;
 
-/// What somebody has done, or tried.
+/// An audited action or attempt.
 #[derive(Serialize)]
 pub struct Event<'a> {
     pub event: &'static str,
     pub user: &'a str,
     pub host: &'a str,
-    /// MySQL's number; 0 is none.
+    /// The MySQL error number, or 0 on success.
     pub error: u16,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub statement: Option<&'a str>,
 }
 
-/// In a file, which may be moved away at any time, or in the server's log.
+/// Writes audit events to a file, which may be rotated externally at any time, or else to the server log.
 pub struct AuditLog(Option<Mutex<PathBuf>>);
 
 impl AuditLog {
@@ -38,7 +39,7 @@ impl AuditLog {
         line["time"] = chrono::Utc::now().to_rfc3339().into();
         match self.0.as_ref().map(|file| append(&file.lock(), &format!("{line}\n"))) {
             Some(Ok(())) => {}
-            Some(Err(error)) => tracing::error!(target: "audit", %error, "not in audit_log_file: {line}"),
+            Some(Err(error)) => tracing::error!(target: "audit", %error, "failed to write to audit_log_file: {line}"),
             None => tracing::info!(target: "audit", "{line}"),
         }
     }

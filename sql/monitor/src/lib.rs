@@ -1,6 +1,7 @@
-//! What a server knows of the statements it has run: sums by digest, and a log of the slow ones.
+//! Statement monitoring: summaries by digest, the slow query log and the audit log.
 //!
-//! The session tells at each statement's end what it did ([`Execution`]); who asks are the tables of `performance_schema` and `mysql`.
+//! The session reports an [`Execution`] at the end of each statement. The results are exposed through tables
+//! in `performance_schema` and `mysql`.
 
 pub mod audit;
 pub mod secrets;
@@ -9,18 +10,18 @@ pub mod statements;
 
 use std::time::Duration;
 
-/// What one execution of a statement did.
+/// Statistics of one statement execution.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Execution {
-    /// From its beginning until its last row was handed to the client's connection.
+    /// Time from the start until the last row was written to the connection.
     pub elapsed: Duration,
     pub rows_sent: u64,
     pub rows_affected: u64,
-    /// Rows and index entries that were looked at, here or in the stores.
+    /// Rows and index entries examined, on this server or in the stores.
     pub rows_examined: u64,
     pub warnings: u64,
-    /// The number of the error that ended it; 0 is none.
+    /// The error number, or 0 on success.
     pub error: u16,
-    /// Some table was read from end to end.
+    /// Whether the statement did a full table scan.
     pub scans: bool,
 }

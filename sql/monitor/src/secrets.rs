@@ -1,4 +1,4 @@
-//! Texts of statements as they may be kept: without passwords.
+//! Redaction of passwords and credentials in SQL text.
 
 use std::borrow::Cow;
 
@@ -6,22 +6,23 @@ use rutile_parser::lexer::{Lexer, Tok};
 
 const SECRET: &[u8] = b"'<secret>'";
 
-/// Whether a text has this word, in any case.
+/// Returns whether `text` contains `word`, ignoring case.
 fn mentions(text: &[u8], word: &[u8]) -> bool {
     let (lower, upper) = (word[0].to_ascii_lowercase(), word[0].to_ascii_uppercase());
     memchr::memchr2_iter(lower, upper, text)
         .any(|at| text.get(at..at + word.len()).is_some_and(|found| found.eq_ignore_ascii_case(word)))
 }
 
-/// The text with `'<secret>'` in place of every password: what stands behind IDENTIFIED, and behind PASSWORD in a statement about
-/// accounts or servers. It need not be a statement that can be parsed. A string that is such a statement itself is a secret as a whole.
+/// Replaces passwords with `'<secret>'`: strings after IDENTIFIED, and after PASSWORD in statements on
+/// accounts or servers. The text need not parse. A string literal that itself contains such a statement is
+/// redacted entirely.
 pub fn masked(text: &[u8]) -> Cow<'_, [u8]> {
     if !mentions(text, b"identified") && !mentions(text, b"password") && !mentions(text, b"://") {
         return Cow::Borrowed(text);
     }
     let mut lexer = Lexer::new(text, false, true);
     let (mut out, mut copied) = (Vec::with_capacity(text.len()), 0);
-    // Whether the verb changes rows or reads them: there a column may have such a name.
+    // Whether the statement is DML or a query, in which `password` may be a column name.
     let mut about_rows = None;
     let mut identified = false;
     let mut announced = false;
@@ -43,13 +44,13 @@ pub fn masked(text: &[u8]) -> Cow<'_, [u8]> {
                     || identified && is(&["BY", "AS", "REPLACE"])
                     || (announced || names_user) && is(&["TO", "REPLACE"]);
             }
-            // The rest of a text that breaks off within a string.
+            // `Tok::Error` is the remainder of a text that ends inside a string.
             Tok::Str | Tok::Error if announced || mentions(word, b"identified") => {
                 out.extend_from_slice(&text[copied..token.start]);
                 out.extend_from_slice(SECRET);
                 copied = token.end;
             }
-            // The credentials of a bucket.
+            // Credentials in the query string of a storage URL.
             Tok::Str | Tok::Error if about_rows == Some(false) && mentions(word, b"://") => {
                 if let Some(at) = memchr::memchr(b'?', word) {
                     out.extend_from_slice(&text[copied..=token.start + at]);

@@ -1,7 +1,7 @@
-//! The slow-query log, in the format of MySQL's, which `mysqldumpslow` and `pt-query-digest` read.
+//! The slow query log, in MySQL's format as read by `mysqldumpslow` and `pt-query-digest`.
 //!
-//! Statements hand over what there is to write and go on: a thread of its own writes, and what it has no time for, or no room on the disk,
-//! is left out. `mysql.slow_log` has the last ones in memory.
+//! Statements never block on the log. A dedicated thread writes the entries, and drops them if it falls
+//! behind or the disk is full. The most recent entries are also held in memory for `mysql.slow_log`.
 
 use std::collections::VecDeque;
 use std::fmt::Write as _;
@@ -17,44 +17,44 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::Execution;
 
-/// Entries that wait for the disk at most.
+/// Maximum number of entries queued for writing.
 const WAITING_MAX: usize = 1024;
-/// What the table keeps.
+/// Limits of the in-memory table.
 const TABLE_ROWS_MAX: usize = 1000;
 const TABLE_BYTES_MAX: usize = 4 << 20;
-/// A file that could not be written to is tried again after that, and complained about as often.
+/// Backoff after a write error, which also limits how often the error is logged.
 const PAUSE: Duration = Duration::from_secs(10);
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// What the global variables ask for.
+/// The slow log settings, from global system variables.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Settings {
     /// `slow_query_log`
     pub on: bool,
     /// `slow_query_log_file`
     pub path: String,
-    /// `log_output` names FILE.
+    /// Whether `log_output` includes FILE.
     pub to_file: bool,
-    /// `log_output` names TABLE.
+    /// Whether `log_output` includes TABLE.
     pub to_table: bool,
     /// `log_queries_not_using_indexes`
     pub scans: bool,
-    /// `log_throttle_queries_not_using_indexes`: so many of them a minute, 0 is all.
+    /// `log_throttle_queries_not_using_indexes`: maximum entries per minute; 0 means unlimited.
     pub scans_per_minute: u64,
     /// `log_slow_admin_statements`
     pub admin_statements: bool,
     /// `log_slow_extra`
     pub extra: bool,
-    /// `log_timestamps` is SYSTEM.
+    /// Whether `log_timestamps` is SYSTEM.
     pub local_time: bool,
-    /// What the file begins with.
+    /// The header written when the file is opened.
     pub header: String,
 }
 
-/// A slow statement.
+/// A slow log entry.
 #[derive(Debug, Clone, Default)]
 pub struct Entry {
-    /// When it began and when it ended, in microseconds since 1970.
+    /// Start time in microseconds since the Unix epoch. `ended` uses the same unit.
     pub began: i64,
     pub ended: i64,
     /// `root[root] @ localhost [127.0.0.1]`
@@ -62,15 +62,15 @@ pub struct Entry {
     pub connection: u64,
     pub execution: Execution,
     pub database: Option<String>,
-    /// What AUTO_INCREMENT gave.
+    /// The generated AUTO_INCREMENT value.
     pub last_insert_id: u64,
-    /// Without passwords.
+    /// The SQL text with passwords redacted.
     pub text: String,
 }
 
 enum Job {
     Write(Box<Entry>),
-    /// What was left out for its number.
+    /// A summary of the entries suppressed by throttling.
     Suppressed {
         scans: u64,
         user_host: String,
@@ -79,10 +79,10 @@ enum Job {
     Reopen(oneshot::Sender<io::Result<()>>),
 }
 
-/// The log of one server.
+/// The slow query log of one server.
 pub struct SlowLog {
     settings: Mutex<std::sync::Arc<Settings>>,
-    /// Whether anything is logged, and whether scans are.
+    /// Whether the log is enabled. `scans` says whether full scans are logged.
     on: AtomicBool,
     scans: AtomicBool,
     /// `Slow_queries`
@@ -113,7 +113,11 @@ impl Default for SlowLog {
 }
 
 impl SlowLog {
-    /// Takes what the variables say now. An error when the file cannot be written to; the rest holds all the same.
+    /// Applies new settings.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the log file cannot be written. The settings are applied nevertheless.
     pub fn configure(self: &std::sync::Arc<Self>, settings: Settings) -> io::Result<()> {
         let before = std::mem::replace(&mut *self.settings.lock(), std::sync::Arc::new(settings.clone()));
         self.on.store(settings.on && (settings.to_file || settings.to_table), Ordering::Relaxed);
@@ -125,12 +129,12 @@ impl SlowLog {
         }
     }
 
-    /// Whether anything is logged.
+    /// Returns whether the log is enabled.
     pub fn is_on(&self) -> bool {
         self.on.load(Ordering::Relaxed)
     }
 
-    /// Whether statements are logged because they read whole tables.
+    /// Returns whether statements with full table scans are logged.
     pub fn wants_scans(&self) -> bool {
         self.scans.load(Ordering::Relaxed)
     }
@@ -140,7 +144,8 @@ impl SlowLog {
         self.settings.lock().admin_statements
     }
 
-    /// Logs a statement. `slow`: it took long, and is not only here for its scan.
+    /// Logs a statement. `slow` means that it exceeded the threshold, rather than being logged only for a
+    /// full scan.
     pub fn add(self: &std::sync::Arc<Self>, entry: Entry, slow: bool) {
         let settings = std::sync::Arc::clone(&self.settings.lock());
         if !slow && !self.is_let_through(&settings, &entry) {
@@ -159,7 +164,7 @@ impl SlowLog {
         }
     }
 
-    /// `log_throttle_queries_not_using_indexes`
+    /// Applies `log_throttle_queries_not_using_indexes`.
     fn is_let_through(self: &std::sync::Arc<Self>, settings: &Settings, entry: &Entry) -> bool {
         if settings.scans_per_minute == 0 {
             return true;
@@ -190,7 +195,11 @@ impl SlowLog {
         self.table.lock().clear();
     }
 
-    /// `FLUSH SLOW LOGS`: the file may have got another name, and a new one begins under the old.
+    /// Implements `FLUSH SLOW LOGS`: reopens the file, which may have been rotated.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file cannot be opened or the writer does not respond in time.
     pub async fn reopen(self: &std::sync::Arc<Self>) -> io::Result<()> {
         let settings = std::sync::Arc::clone(&self.settings.lock());
         if !settings.on || !settings.to_file {
@@ -198,7 +207,7 @@ impl SlowLog {
         }
         let (reply, answer) = oneshot::channel();
         self.send(Job::Reopen(reply));
-        // A disk that does not answer holds up nobody.
+        // Do not block indefinitely on an unresponsive disk.
         match tokio::time::timeout(PAUSE, answer).await {
             Ok(Ok(opened)) => opened,
             _ => Err(io::ErrorKind::TimedOut.into()),
@@ -214,11 +223,11 @@ impl SlowLog {
                 Writer { file: None, path: String::new(), database: None, paused: None }.run(jobs, &log)
             };
             if let Err(error) = std::thread::Builder::new().name("slow-log".to_owned()).spawn(run) {
-                tracing::error!(%error, "no thread for the slow-query log");
+                tracing::error!(%error, "failed to start the slow query log thread");
             }
             sender
         });
-        // Statements do not wait for a log.
+        // Drop the entry rather than block the statement.
         let _ = sender.try_send(job);
     }
 }
@@ -227,7 +236,7 @@ fn open(path: &str) -> io::Result<File> {
     OpenOptions::new().append(true).create(true).open(path)
 }
 
-/// Whether a file could be written here; it is not made yet.
+/// Checks that the path is usable, without creating the file.
 fn find_place(path: &str) -> io::Result<()> {
     match OpenOptions::new().append(true).open(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -238,13 +247,13 @@ fn find_place(path: &str) -> io::Result<()> {
     }
 }
 
-/// The thread's side.
+/// The state of the writer thread.
 struct Writer {
     file: Option<File>,
     path: String,
-    /// The database that the last entry was for.
+    /// The database of the last entry written.
     database: Option<String>,
-    /// Since when the file cannot be written to.
+    /// The time of the last write error.
     paused: Option<Instant>,
 }
 
@@ -289,7 +298,7 @@ impl Writer {
         }
     }
 
-    /// Writes what `text` makes of the file's state; nothing while the file cannot be written to.
+    /// Writes the text built by `text`. Writes nothing during the backoff after an error.
     fn write(&mut self, settings: &Settings, text: impl FnOnce(&mut Self) -> String) {
         if self.path == settings.path && self.paused.is_some_and(|since| since.elapsed() < PAUSE) {
             return;
@@ -305,7 +314,7 @@ impl Writer {
             tracing::error!(
                 path = settings.path,
                 %error,
-                "the slow-query log cannot be written; statements go on. Make room on the disk, or name another file: \
+                "failed to write the slow query log; statements are not affected. Free disk space or choose another file: \
                  SET GLOBAL slow_query_log_file = '…'"
             );
         }
@@ -346,7 +355,7 @@ impl Writer {
     }
 }
 
-/// `2026-12-23T08:28:40.606946Z`
+/// Formats a timestamp such as `2026-12-23T08:28:40.606946Z`.
 fn time(micros: i64, settings: &Settings) -> String {
     let zone = if settings.local_time { TimeZone::system() } else { TimeZone::utc() };
     let offset_minutes = zone.offset_at(micros.div_euclid(1_000_000)) / 60;

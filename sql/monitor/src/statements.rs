@@ -1,7 +1,8 @@
-//! Sums over the executions of all statements that have one digest in one database.
+//! Statement summaries by digest and database, as in MySQL's `events_statements_summary_by_digest`.
 //!
-//! Whoever runs a statement again and again keeps its [`Summary`], so that an execution costs one uncontended lock. There are at most
-//! [`SUMMARIES_MAX`]; what comes after them is added up in one without a digest, as MySQL does it.
+//! Callers that repeat a statement cache its [`Summary`], so recording an execution costs one uncontended
+//! lock. There are at most `SUMMARIES_MAX` summaries. As in MySQL, further statements are aggregated in one
+//! summary without a digest.
 
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -13,23 +14,23 @@ use super::{Execution, secrets};
 use rutile_parser::Digest;
 use rutile_parser::ParseOptions;
 
-/// Each takes about 4 KiB.
+/// Maximum number of summaries. Each takes about 4 KiB.
 const SUMMARIES_MAX: usize = 3000;
-/// Of a text that is kept as an example.
+/// Maximum length of a sample statement text.
 const SAMPLE_BYTES_MAX: usize = 1024;
-/// An example that is older gives way to the next execution, however fast that was.
+/// A sample older than this is replaced by the next execution, regardless of its latency.
 const SAMPLE_AGE_MAX: Duration = Duration::from_secs(60);
 const PLANS_MAX: usize = 3;
-/// The plans of the first executions are looked at,
+/// Number of initial executions whose plans are always sampled.
 const PLANNED_FIRST: u64 = 16;
-/// and then one whenever executions have taken so long: it costs a thousandth.
+/// Execution time between later plan samples, which limits the overhead to about 0.1 %.
 const PLANNED_EVERY: Duration = Duration::from_millis(20);
-/// MySQL's: from 10 µs on, fifty to a power of ten.
+/// Number of latency buckets. As in MySQL, they start at 10 µs, with 50 per power of ten.
 pub const BUCKETS: usize = 450;
 const BUCKETS_PER_DECADE: f64 = 50.0;
 const FIRST_BUCKET_PICOS: f64 = 1e7;
 
-/// Up to where the times of each bucket go, in picoseconds.
+/// The upper bound of each bucket in picoseconds.
 pub static BUCKET_ENDS: LazyLock<[u64; BUCKETS]> = LazyLock::new(|| {
     let mut ends = std::array::from_fn(|bucket| {
         (FIRST_BUCKET_PICOS * 10f64.powf(bucket as f64 / BUCKETS_PER_DECADE)) as u64
@@ -40,23 +41,23 @@ pub static BUCKET_ENDS: LazyLock<[u64; BUCKETS]> = LazyLock::new(|| {
 
 type Key = (Option<Box<str>>, [u8; 32]);
 
-/// All of one server.
+/// The statement summaries of one server.
 #[derive(Default)]
 pub struct Statements {
     by_digest: DashMap<Key, Arc<Summary>, ahash::RandomState>,
     others: Arc<Summary>,
 }
 
-/// The statements of one digest in one database.
+/// The summary of one digest in one database.
 #[derive(Default)]
 pub struct Summary {
     pub database: Option<Box<str>>,
-    /// Hash and text; none of those that came too late.
+    /// The digest hash and text; `None` for the overflow summary.
     pub digest: Option<([u8; 32], String)>,
     totals: Mutex<Totals>,
 }
 
-/// What the executions of one digest add up to; times in picoseconds.
+/// Aggregated statistics of one digest. Times are in picoseconds.
 #[derive(Clone)]
 pub struct Totals {
     pub count: u64,
@@ -68,19 +69,19 @@ pub struct Totals {
     pub rows_affected: u64,
     pub rows_sent: u64,
     pub rows_examined: u64,
-    /// Executions that read some table from end to end.
+    /// Number of executions with a full table scan.
     pub scans: u64,
     pub first_seen: Instant,
     pub last_seen: Instant,
     pub sample: Option<Sample>,
-    /// The last few plans, by some of the executions.
+    /// The most recent distinct plans among the sampled executions.
     pub plans: Vec<PlanSample>,
-    /// Of the executions since the last of those.
+    /// Execution time since the last plan sample.
     unplanned: Duration,
     buckets: Box<[u32]>,
 }
 
-/// A plan, and the executions that were seen with it.
+/// A plan and the sampled executions that used it.
 #[derive(Clone, serde::Serialize, serde::Deserialize)]
 pub struct PlanSample {
     pub outline: Arc<str>,
@@ -89,7 +90,7 @@ pub struct PlanSample {
     pub seen_ms: u64,
 }
 
-/// An execution as an example.
+/// A sample execution.
 #[derive(Clone)]
 pub struct Sample {
     pub text: Box<[u8]>,
@@ -122,7 +123,7 @@ impl Default for Totals {
 }
 
 impl Totals {
-    /// The time that this part of the executions did not exceed, as exactly as the buckets are.
+    /// Returns the latency at quantile `fraction`, rounded up to a bucket bound.
     pub fn quantile(&self, part: f64) -> u64 {
         let wanted = (self.count as f64 * part).ceil() as u64;
         let mut seen = 0;
@@ -133,14 +134,14 @@ impl Totals {
         reached.map_or(0, |bucket| BUCKET_ENDS[bucket])
     }
 
-    /// How many executions each bucket has.
+    /// Returns the number of executions in each bucket.
     pub fn buckets(&self) -> impl Iterator<Item = u64> {
         self.buckets.iter().map(|count| u64::from(*count))
     }
 }
 
 impl Summary {
-    /// Adds an execution that ended now. `text`: as it was written. Answers whether its plan is wanted.
+    /// Records an execution of `text` that ended at `now`. Returns whether its plan should be sampled.
     pub fn add(&self, execution: &Execution, now: Instant, text: &[u8]) -> bool {
         let time = execution.elapsed.as_nanos() as u64 * 1000;
         let bucket = BUCKET_ENDS.partition_point(|end| *end < time).min(BUCKETS - 1);
@@ -170,14 +171,15 @@ impl Summary {
             let text = text[..text.len().min(SAMPLE_BYTES_MAX)].into();
             totals.sample = Some(Sample { text, seen: now, time });
         }
-        // Not by its own time, unless that is long: or the slow ones would speak for all.
+        // Ignore this execution's own time unless it is long. Otherwise slow executions would dominate the
+        // samples.
         let is_wanted =
             totals.count <= PLANNED_FIRST || totals.unplanned.max(execution.elapsed) >= PLANNED_EVERY;
         totals.unplanned = if is_wanted { Duration::ZERO } else { totals.unplanned + execution.elapsed };
         is_wanted
     }
 
-    /// An execution had this plan.
+    /// Records the plan of a sampled execution.
     pub fn add_plan(&self, outline: String, time: Duration) {
         let outline = &outline[..outline.floor_char_boundary(2 * SAMPLE_BYTES_MAX)];
         let plans = &mut self.totals.lock().plans;
@@ -187,7 +189,7 @@ impl Summary {
         plans.insert(0, PlanSample { outline: outline.into(), count, time, seen_ms: rutile_net::now_ms() });
     }
 
-    /// As of now; `None` if there was no execution.
+    /// Returns the current totals, or `None` if nothing has been recorded.
     pub fn totals(&self) -> Option<Totals> {
         let totals = self.totals.lock();
         (totals.count > 0).then(|| totals.clone())
@@ -195,7 +197,7 @@ impl Summary {
 }
 
 impl Statements {
-    /// Where the executions of this text are added up.
+    /// Returns the summary for this statement, creating it if necessary.
     pub fn summary(&self, sql: &[u8], options: ParseOptions, database: Option<&str>) -> Arc<Summary> {
         let digest = Digest::of(sql, options);
         let key = (database.map(Box::from), digest.hash());
@@ -212,25 +214,25 @@ impl Statements {
         Arc::clone(&self.by_digest.entry(key.clone()).or_insert_with(new))
     }
 
-    /// All that were executed.
+    /// Returns all summaries that have at least one execution.
     pub fn list(&self) -> Vec<(Arc<Summary>, Totals)> {
         let known = self.by_digest.iter().map(|entry| Arc::clone(&entry));
         let known: Vec<_> = known.chain([Arc::clone(&self.others)]).collect();
         known.into_iter().filter_map(|summary| summary.totals().map(|totals| (summary, totals))).collect()
     }
 
-    /// Forgets all executions.
+    /// Resets all summaries.
     pub fn clear(&self) {
         *self.others.totals.lock() = Totals::default();
         self.by_digest.retain(|_, summary| {
             *summary.totals.lock() = Totals::default();
-            // Somebody adds to it without looking for it again.
+            // Retain summaries that callers have cached, because they will not look them up again.
             Arc::strong_count(summary) > 1
         });
     }
 }
 
-/// A moment in microseconds since 1970.
+/// Converts an instant to microseconds since the Unix epoch.
 pub fn unix_micros(moment: Instant) -> i64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     now.saturating_sub(moment.elapsed()).as_micros() as i64
@@ -261,6 +263,6 @@ mod tests {
         statements.clear();
         assert!(statements.list().is_empty());
         summary.add(&Execution::default(), now, b"");
-        assert_eq!(statements.list().len(), 1, "whoever kept it still counts");
+        assert_eq!(statements.list().len(), 1, "a cached summary is still listed after clear");
     }
 }

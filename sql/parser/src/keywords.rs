@@ -1,4 +1,4 @@
-//! MySQL's keywords. Reserved are those that are names only in quotes or after a dot.
+//! MySQL's keywords. A reserved keyword can be an identifier only when quoted or after a dot.
 
 use std::sync::LazyLock;
 
@@ -78,13 +78,13 @@ VALIDATION VALUE VARIABLES VCPU VECTOR VERIFY_KEY_CONSTRAINTS VIEW VISIBLE WAIT 
 WITHOUT WORK WRAPPER X509 XA XID XML YEAR ZONE
 ";
 
-/// The longest reserved word.
+/// Maximum length of a reserved word.
 const LENGTH_MAX: usize = 24;
 
 static SET: LazyLock<AHashSet<&'static [u8]>> =
     LazyLock::new(|| RESERVED.split_ascii_whitespace().map(str::as_bytes).collect());
 
-/// Whether this word is reserved, in any case.
+/// Returns true if `word` is reserved. The check is case-insensitive.
 pub fn is_reserved(word: &[u8]) -> bool {
     if word.len() > LENGTH_MAX || word.len() < 2 {
         return false;
@@ -101,7 +101,7 @@ pub fn is_reserved(word: &[u8]) -> bool {
     SET.contains(&*upper)
 }
 
-/// Every keyword in capital letters, in alphabetical order, and whether it is reserved.
+/// Returns all keywords in upper case and alphabetical order, each with a reserved flag.
 pub fn all() -> &'static [(&'static str, bool)] {
     static ALL: LazyLock<Vec<(&str, bool)>> = LazyLock::new(|| {
         let words =
@@ -113,7 +113,7 @@ pub fn all() -> &'static [(&'static str, bool)] {
     &ALL
 }
 
-/// The keyword that a word is, in capital letters.
+/// Returns the upper-case keyword that matches `word`, if any.
 pub fn keyword(word: &str) -> Option<&'static str> {
     let upper = word.to_ascii_uppercase();
     let place = all().binary_search_by(|(known, _)| (*known).cmp(&upper)).ok()?;

@@ -1,13 +1,13 @@
-//! Bytes to tokens, one at a time.
+//! The SQL lexer, which produces one token at a time.
 //!
-//! The lexer's whole state is a position and whether it is inside `/*! … */`, so the parser can look ahead and go back
-//! for the price of a copy. It works on bytes: any character set in which ASCII means ASCII, and any bytes at all inside
-//! string literals.
+//! Its only mutable state is a position and whether it is inside `/*! … */`, so the parser can look ahead and
+//! backtrack by copying it. It operates on bytes, which supports any ASCII-compatible character set and
+//! arbitrary bytes inside string literals.
 
-/// MySQL's version number in `/*!NNNNN … */` up to which such comments are read.
+/// Highest MySQL version whose `/*!NNNNN … */` comments are executed.
 const VERSION_NUMBER: u64 = 80_400;
 
-/// What a token is.
+/// The kind of a token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Tok {
     Eof,
@@ -19,7 +19,7 @@ pub enum Tok {
     Str,
     /// `N'text'`
     NationalStr,
-    /// `_charset` before a literal is a `Word`; the parser recognizes it.
+    /// An integer literal. A `_charset` introducer before a literal is a `Word`, which the parser recognizes.
     Int,
     Decimal,
     Float,
@@ -33,7 +33,7 @@ pub enum Tok {
     BitNum,
     /// `?`
     Param,
-    /// `@name` in one piece, or `@` alone.
+    /// `@name` as a single token, or a lone `@`.
     UserVar,
     /// `@@`
     AtAt,
@@ -73,11 +73,11 @@ pub enum Tok {
     Colon,
     LBrace,
     RBrace,
-    /// Something no token starts with, or an unterminated literal or comment.
+    /// An invalid character, or an unterminated literal or comment.
     Error,
 }
 
-/// A token: its kind and where its text is.
+/// A token: its kind and its byte range in the source.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Token {
     pub kind: Tok,
@@ -85,7 +85,7 @@ pub struct Token {
     pub end: usize,
 }
 
-/// Where lexing stands.
+/// The lexer state. Copying it saves a position.
 #[derive(Debug, Clone, Copy)]
 pub struct Lexer<'a> {
     src: &'a [u8],
@@ -95,18 +95,18 @@ pub struct Lexer<'a> {
     backslash_escapes: bool,
 }
 
-/// Whether a byte can be part of an unquoted identifier.
+/// Returns true if a byte can be part of an unquoted identifier.
 pub fn is_ident_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || byte == b'_' || byte == b'$' || byte >= 0x80
 }
 
 impl<'a> Lexer<'a> {
-    /// A lexer at the start of a text.
+    /// Creates a lexer at the start of `src`.
     pub fn new(src: &'a [u8], ansi_quotes: bool, backslash_escapes: bool) -> Self {
         Self { src, pos: 0, in_version_comment: false, ansi_quotes, backslash_escapes }
     }
 
-    /// The same from a position on.
+    /// Returns this lexer positioned at `pos`.
     pub fn starting_at(self, pos: usize) -> Self {
         Self { pos, ..self }
     }
@@ -115,7 +115,7 @@ impl<'a> Lexer<'a> {
         self.src.get(self.pos + offset).copied().unwrap_or(0)
     }
 
-    /// Skips blanks and comments. False: a comment has no end.
+    /// Skips whitespace and comments. Returns false for an unterminated comment.
     fn skip_blanks(&mut self) -> bool {
         loop {
             match self.at(0) {
@@ -136,7 +136,7 @@ impl<'a> Lexer<'a> {
         }
     }
 
-    /// `--` starts a comment only before a blank, a control character or the end.
+    /// `--` starts a comment only if followed by a space, a control character or the end of input.
     fn dash_comment(&self) -> bool {
         self.src.get(self.pos + 2).is_none_or(|&byte| byte <= b' ' || byte == 0x7f)
     }
@@ -146,7 +146,7 @@ impl<'a> Lexer<'a> {
         self.pos += memchr::memchr(b'\n', rest).map_or(rest.len(), |at| at + 1);
     }
 
-    /// At `/*`: skips the comment, or only its opening if it is `/*!` with a version we have.
+    /// Skips the comment at `/*`, or only its opening if it is a `/*!` comment with a supported version.
     fn skip_comment(&mut self) -> bool {
         if self.at(2) == b'!' && !self.in_version_comment {
             let digits = (0..6).take_while(|&i| self.at(3 + i).is_ascii_digit()).count();
@@ -170,7 +170,7 @@ impl<'a> Lexer<'a> {
         }
     }
 
-    /// The next token.
+    /// Returns the next token.
     pub fn next_token(&mut self) -> Token {
         if !self.skip_blanks() {
             let start = self.pos;
@@ -250,7 +250,7 @@ impl<'a> Lexer<'a> {
         }
     }
 
-    /// Whether the byte before this dot ends a name, so that what follows the dot is a name too.
+    /// Returns true if this dot directly follows an identifier, in which case an identifier follows it too.
     fn after_name(&self) -> bool {
         self.pos > 0 && {
             let before = self.src[self.pos - 1];
@@ -292,10 +292,10 @@ impl<'a> Lexer<'a> {
         self.op(1, kind)
     }
 
-    /// A number, or a name that starts with digits.
+    /// Scans a number, or an identifier that starts with digits.
     fn scan_number(&mut self) -> Tok {
         let start = self.pos;
-        // `t.1a`: after a name and a dot everything is a name.
+        // As in `t.1a`, whatever follows an identifier and a dot is an identifier.
         if start > 1 && self.src[start - 1] == b'.' && {
             let before = self.src[start - 2];
             is_ident_byte(before) || before == b'`'
@@ -341,7 +341,7 @@ impl<'a> Lexer<'a> {
         kind
     }
 
-    /// A string whose quote is at the current position; doubled quotes are part of it.
+    /// Scans a string whose opening quote is at the current position. A doubled quote does not end it.
     fn scan_string(&mut self, quote: u8, kind: Tok) -> Tok {
         self.pos += 1;
         loop {
@@ -364,7 +364,7 @@ impl<'a> Lexer<'a> {
         }
     }
 
-    /// An identifier in quotes.
+    /// Scans a quoted identifier.
     fn scan_quoted(&mut self, quote: u8) -> Tok {
         self.pos += 1;
         loop {
@@ -395,7 +395,7 @@ impl<'a> Lexer<'a> {
     }
 }
 
-/// The content of a string literal: `text` is without its outer quotes.
+/// Unescapes the contents of a string literal. `text` excludes the outer quotes.
 pub fn unescape(text: &[u8], quote: u8, backslash_escapes: bool) -> Vec<u8> {
     let plain = match backslash_escapes {
         true => memchr::memchr2(quote, b'\\', text).is_none(),

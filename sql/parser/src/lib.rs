@@ -1,7 +1,8 @@
-//! SQL text to our own syntax tree.
+//! The SQL parser, which turns SQL text into an abstract syntax tree.
 //!
-//! A hand-written lexer over bytes and a recursive-descent parser with a precedence climber for expressions. It reads one
-//! statement at a time, keeps no token list, and reports errors as MySQL does, from the first token it could not use.
+//! It consists of a hand-written byte-oriented lexer and a recursive-descent parser that uses precedence
+//! climbing for expressions. It parses one statement at a time without building a token list. Like MySQL, it
+//! reports a syntax error at the first token that it cannot use.
 
 pub mod ast;
 pub mod keywords;

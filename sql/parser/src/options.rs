@@ -2,12 +2,12 @@
 
 use rutile_expr::SqlMode;
 
-/// What of `sql_mode` changes how text is read.
+/// The `sql_mode` flags that affect parsing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Hash)]
 pub struct ParseOptions {
     /// `"x"` is an identifier.
     pub ansi_quotes: bool,
-    /// `||` joins strings.
+    /// `||` is string concatenation.
     pub pipes_as_concat: bool,
     /// `\` in a string is an ordinary character.
     pub no_backslash_escapes: bool,
@@ -18,7 +18,7 @@ pub struct ParseOptions {
 }
 
 impl ParseOptions {
-    /// Those of a session with this `sql_mode`.
+    /// Returns the options for a session with this `sql_mode`.
     pub fn of(mode: SqlMode) -> ParseOptions {
         ParseOptions {
             ansi_quotes: mode.contains(SqlMode::ANSI_QUOTES),

@@ -1,35 +1,36 @@
-//! Room on the stack for deep trees.
+//! Stack growth for deeply nested expressions.
 //!
-//! Binding, optimizing and evaluating an expression recurse over its tree, in many places. Where a statement's tree is deeper than
-//! [`DEEP`], all of it runs on a stack of its own, whatever thread it is on; so none of those places has to care.
+//! The binder, optimizer and evaluator recurse over expression trees in many places. A statement nested
+//! deeper than [`DEEP`] runs entirely on a separate large stack, on whichever thread polls it, so that none
+//! of those places needs its own check.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use futures::Stream;
 
-/// Trees of no more levels fit the stack of any thread.
+/// Maximum tree depth that fits on the stack of any thread.
 pub const DEEP: usize = 100;
-/// A new stack. Only the pages that are used take memory.
+/// Size of a newly allocated stack. Only the pages that are used consume memory.
 const STACK_BYTES: usize = 256 << 20;
-/// What has to be left of the present one, so that no new one is needed for a few more levels.
+/// Red zone: a new stack is allocated when less than this remains.
 const RESERVE_BYTES: usize = 512 << 10;
 
-/// Runs a step of a recursion, on a new stack when the present one is nearly used up.
+/// Runs one step of a recursion, switching to a new stack if the current one is nearly exhausted.
 pub fn with_room<T>(step: impl FnOnce() -> T) -> T {
     stacker::maybe_grow(RESERVE_BYTES, STACK_BYTES, step)
 }
 
-/// Runs `work` on a stack of its own.
+/// Runs `work` on a new stack.
 pub fn apart<T>(work: impl FnOnce() -> T) -> T {
     stacker::grow(STACK_BYTES, work)
 }
 
-/// A future or stream that runs on a stack of its own.
+/// A future or stream that is polled on a new stack.
 pub struct Apart<T>(Pin<Box<T>>);
 
 impl<T> Apart<T> {
-    /// Around this one.
+    /// Wraps a future or stream.
     pub fn new(inner: T) -> Apart<T> {
         Apart(Box::pin(inner))
     }

@@ -1,4 +1,5 @@
-//! The parser against lists of statements whose fate a real MySQL decided, and the shapes of what it builds.
+//! Parser tests: statement lists whose results were recorded from a real MySQL server, and checks of the AST
+//! shape.
 
 use rutile_error::Error;
 use rutile_error::Result;
@@ -10,7 +11,7 @@ fn parse(sql: &str) -> Result<Statement> {
     parse_one(sql.as_bytes(), ParseOptions::default()).map(|parsed| parsed.statement)
 }
 
-/// Every line of the list is a statement MySQL accepts.
+/// Every line of `accepted.sql` is a statement that MySQL accepts.
 #[test]
 fn accepts_statements() {
     let failures: Vec<String> = include_str!("testdata/accepted.sql")
@@ -20,7 +21,7 @@ fn accepts_statements() {
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
-/// A second opinion: what sqlparser reads of them, and prints in its own way, is read here too.
+/// Cross-check: statements that the `sqlparser` crate parses and reprints must also parse here.
 #[test]
 fn accepts_what_sqlparser_prints() {
     use sqlparser::parser::{Parser, ParserOptions};
@@ -29,16 +30,17 @@ fn accepts_what_sqlparser_prints() {
             .with_options(ParserOptions::new().with_unescape(false));
         Some(parser.try_with_sql(sql).ok()?.parse_statements().ok()?.first()?.to_string())
     };
-    // Of these it prints what is not MySQL's: it drops the literals of SHOW, and puts USING where PostgreSQL has it.
+    // `sqlparser` prints invalid MySQL for these: it drops the literals of SHOW and puts USING where
+    // PostgreSQL has it.
     let is_mysql = |sql: &String| !sql.starts_with("SHOW") && !sql.contains("ON t USING");
     let printed: Vec<String> =
         include_str!("testdata/accepted.sql").lines().filter_map(printed).filter(is_mysql).collect();
-    assert!(printed.len() > 100, "sqlparser reads {} only", printed.len());
+    assert!(printed.len() > 100, "sqlparser parsed only {} statements", printed.len());
     let refused: Vec<&String> = printed.iter().filter(|sql| parse(sql).is_err()).collect();
     assert!(refused.is_empty(), "{refused:#?}");
 }
 
-/// Pairs of lines: a statement, and the `near` MySQL answers.
+/// `errors.txt` holds pairs of lines: a statement and the `near` text of MySQL's error.
 #[test]
 fn reports_errors_as_mysql_does() {
     let text = include_str!("testdata/errors.txt");
@@ -53,7 +55,7 @@ fn reports_errors_as_mysql_does() {
     }
 }
 
-/// An expression in prefix form.
+/// Parses an expression and prints it in prefix notation.
 fn shape(sql: &str) -> String {
     fn show(expr: &Expr) -> String {
         match expr {
@@ -199,7 +201,8 @@ fn version_comments() {
     assert_eq!(shape("1 /*! + 2 */"), "(Add 1 2)");
 }
 
-/// Nesting is refused before the stack ends, also the one of a worker thread; long chains of AND and OR are not.
+/// Deep nesting is rejected before the stack overflows, even on a worker thread. Long AND and OR chains are
+/// accepted.
 #[test]
 fn depth_is_limited() {
     for (open, close) in
@@ -234,7 +237,7 @@ fn what_is_known_but_not_supported_is_named() {
     }
 }
 
-/// Pairs of an expression and what a real MySQL makes of it.
+/// `canonical.txt` pairs each expression with the text that a real MySQL server prints for it.
 #[test]
 fn prints_expressions_as_mysql_does() {
     let mut wrong = Vec::new();

@@ -1,4 +1,4 @@
-//! The catalog's part in a backup: which records go along, and which spans they name.
+//! Catalog backup: selects the catalog records to back up and derives the spans that they define.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,15 +18,20 @@ use rutile_error::Result;
 use rutile_parser::ast::BackupOf;
 use rutile_planner::context::StatementContext;
 
-/// The span of the catalog.
+/// The span ID of the catalog.
 pub const CATALOG: &str = "6d";
 
-/// Databases, or single tables of them, in lower case. None at all means everything, with accounts and bindings.
+/// The databases or tables of a backup, in lowercase. An empty scope means everything, including accounts and
+/// plan bindings.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Scope(BTreeSet<(String, Option<String>)>);
 
 impl Scope {
-    /// As a statement names it.
+    /// Builds the scope named by a statement.
+    ///
+    /// # Errors
+    ///
+    /// Returns `NoDatabase` if a table name is unqualified and no database is selected.
     pub fn of(named: &BackupOf, ctx: &StatementContext) -> Result<Scope> {
         let mut names = BTreeSet::new();
         match named {
@@ -48,7 +53,7 @@ impl Scope {
         self.0.is_empty()
     }
 
-    /// All of it, or some table.
+    /// Returns whether the scope includes the database or any of its tables.
     pub fn has_database(&self, name: &str) -> bool {
         self.is_everything() || self.0.iter().any(|(database, _)| *database == name.to_lowercase())
     }
@@ -59,7 +64,11 @@ impl Scope {
         is_there && (self.is_everything() || is_named(None) || is_named(Some(table.name.to_lowercase())))
     }
 
-    /// Fails unless the schema has all that is named.
+    /// Checks that everything in the scope exists.
+    ///
+    /// # Errors
+    ///
+    /// Returns `BadDb` or `NoSuchTable` for a missing object.
     pub fn check(&self, schema: &InfoSchema) -> Result<()> {
         self.0.iter().try_for_each(|(db, table)| match table {
             None if schema.database(db).is_none() => Err(rutile_error::Error::BadDb { db: db.clone() }),
@@ -82,7 +91,7 @@ impl std::fmt::Display for Scope {
     }
 }
 
-/// The spans that a table has in use, each partition's rows before its indexes.
+/// Returns the spans that a table has in use. Each partition's rows come before its indexes.
 pub fn spans_of(table: &TableInfo) -> Vec<SpanId> {
     let mut spans = Vec::new();
     for part in table.physical_tables().filter(|_| table.kind == TableKind::Base) {
@@ -95,10 +104,15 @@ pub fn spans_of(table: &TableInfo) -> Vec<SpanId> {
 }
 
 pub fn range_of(span: &SpanId) -> KeyRange {
-    KeyRange::prefix(&hex::decode(span).expect("made by spans_of"))
+    KeyRange::prefix(&hex::decode(span).expect("span IDs are hexadecimal"))
 }
 
-/// The spans of a segment, still without blocks, and its file of the catalog. `before`: of the segment that it goes on from.
+/// Returns the manifest of a segment, still without blocks, and its catalog file. `before` is the manifest of
+/// the previous segment.
+///
+/// # Errors
+///
+/// Fails if the catalog cannot be exported or decoded.
 pub async fn plan(
     snapshot: &Snapshot,
     scope: &Scope,
@@ -126,7 +140,8 @@ pub async fn plan(
             Some(_) => scope.is_everything(),
             None => true,
         };
-        // The key of an account is its name. A table that is renamed out of the scope is as good as dropped.
+        // An account's key contains its name, so omit it from partial backups. A table renamed out of the
+        // scope is recorded as dropped.
         let is_told = scope.is_everything() || !key.starts_with(meta::ACCOUNT_PREFIX);
         if is_told && commit_ts.0 > segment.from {
             file.add(&key, commit_ts, value.as_deref().filter(|_| belongs));
@@ -135,7 +150,7 @@ pub async fn plan(
     Ok((manifest, file.finish()))
 }
 
-/// The records as they were at the segment's beginning, and since.
+/// Exports the catalog records as of the start of the segment, and their later versions.
 async fn versions(snapshot: &Snapshot, segment: Segment) -> Result<Vec<Version>> {
     let mut versions = Vec::new();
     for prefix in meta::BACKED_UP.into_iter().chain([auto_id::KEY_PREFIX]) {
@@ -149,9 +164,9 @@ async fn versions(snapshot: &Snapshot, segment: Segment) -> Result<Vec<Version>>
     Ok(versions)
 }
 
-/// For what a segment has of a range.
+/// Builds the export request for a segment's data in a key range.
 pub fn request(segment: Segment, range: &KeyRange) -> ExportRequest {
-    /// `t` and a table's id.
+    /// Length of `t` plus the table ID.
     const TABLE_PREFIX_LEN: u32 = 9;
     const BLOCK_BYTES: u64 = 8 << 20;
     ExportRequest {

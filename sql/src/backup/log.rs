@@ -1,7 +1,9 @@
-//! Continuous backups: the server that leads adds a segment with every version each few seconds. `mbackup` place → [`Log`] as JSON.
+//! Continuous (log) backup. Every few seconds, the leader SQL server writes a segment with all new versions.
+//! Tasks are stored as JSON under the key `mbackup` + location.
 //!
-//! Until the place has it, the log is nothing but the stores' versions, which garbage collection leaves alone: so a place, a store or a server may be
-//! away for hours. Two servers that believe to lead write segments that overlap.
+//! Until a segment is written, the log is just the stores' MVCC versions, protected from GC by a service safe
+//! point. The backup storage, a store or a server may therefore be unavailable for hours. If two servers both
+//! act as leader, they write overlapping segments, which is harmless.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -23,17 +25,18 @@ use rutile_error::panic::contained;
 const PREFIX: &[u8] = b"mbackup";
 const INTERVAL: Duration = Duration::from_secs(5);
 
-/// A continuous backup. Credentials and key are as safe here as the rows that they guard.
+/// A continuous backup task. Its credentials and encryption key are stored with the same protection as the
+/// rows that they guard.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Log {
     pub place: String,
-    /// Why the last segment was not written.
+    /// The error from the last attempt to write a segment, if it failed.
     pub error: Option<String>,
     url: String,
     key: Option<[u8; 32]>,
     scope: Scope,
     last: Segment,
-    /// So long versions wait for a place that is away.
+    /// How long versions are retained while the backup storage is unavailable, in seconds.
     keep_s: u64,
 }
 
@@ -42,11 +45,16 @@ fn key(place: &str) -> Vec<u8> {
 }
 
 impl Log {
+    /// Lists all continuous backup tasks.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the scan fails or a record is corrupt.
     pub async fn list(client: &Client) -> Result<Vec<Log>> {
         meta::all(client, PREFIX).await
     }
 
-    /// Every moment up to this one can be restored.
+    /// Returns the latest timestamp that can be restored.
     pub fn until(&self) -> Timestamp {
         Timestamp(self.last.to)
     }
@@ -69,7 +77,7 @@ impl Log {
         let (last, error) =
             written.map_or_else(|error| (self.last, Some(error.to_string())), |_| (segment, None));
         if let Some(error) = error.as_ref().filter(|_| self.error.is_none()) {
-            tracing::warn!(error, "a continuous backup falls behind");
+            tracing::warn!(error, "continuous backup is falling behind");
         }
         let mut goes_on = false;
         meta::update(client, &key(&self.place), |known: Option<Log>| {
@@ -79,14 +87,16 @@ impl Log {
         .await?;
         if goes_on && error.is_none() {
             Hold::new(client, "log", &self.place).keep(Timestamp(last.to), self.keep_s).await?;
-            // An incremental backup would go on from here.
+            // Release the safe point of the last snapshot backup: an incremental backup would now start from
+            // this segment.
             Hold::new(client, "backup", &self.place).release().await?;
         }
         Ok(())
     }
 }
 
-/// Lets the log of a place go on from `last`; one that is there and can go on from where it is does so, with the new credentials.
+/// Starts a continuous backup from segment `last`. An existing task that can still continue from its own
+/// position does so, with the new credentials.
 pub(super) async fn begin(
     client: &Client,
     url: &str,
@@ -107,7 +117,12 @@ pub(super) async fn begin(
     meta::update(client, &key(&log.place), |_| Some(log.clone())).await
 }
 
-/// BACKUP STOP: nothing is kept for a place any more. Answers whether it had a log.
+/// Executes BACKUP STOP: deletes the location's task and releases its safe points. Returns whether it had a
+/// continuous backup.
+///
+/// # Errors
+///
+/// Fails if the URL is invalid, or on a storage or PD error.
 pub async fn stop(client: &Client, url: &str) -> Result<bool> {
     let (place, mut was_there) = (Storage::place_of(url)?.1, false);
     meta::update(client, &key(&place), |known: Option<Log>| {
@@ -121,13 +136,13 @@ pub async fn stop(client: &Client, url: &str) -> Result<bool> {
     Ok(was_there)
 }
 
-/// Works until it is dropped.
+/// Runs the continuous backup loop until the future is dropped.
 pub async fn keep(catalog: Arc<Catalog>) {
     let mut open = HashMap::new();
     loop {
         tokio::time::sleep(INTERVAL).await;
         if let Err(error) = contained("continuous backups", turn(&catalog, &mut open)).await {
-            tracing::debug!(%error, "continuous backups wait for their next turn");
+            tracing::debug!(%error, "continuous backup iteration failed; will retry");
         }
     }
 }

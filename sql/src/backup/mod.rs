@@ -1,9 +1,13 @@
 //! BACKUP and RESTORE.
 //!
-//! A place holds *segments*, each of which leads from one timestamp to another: a full backup from nothing, an incremental one by the last version
-//! of what has changed, a piece of the log by every version. A segment consists of *spans*: the rows of a table or partition, the entries of an
-//! index, the catalog. A span that the segment before did not have in use comes *whole*. That carries all that is no transaction: table files
-//! go only into spans that are not in use yet, and ranges are removed only of those that are not any more.
+//! A backup location holds *segments*, each of which covers the changes between two timestamps. A full backup
+//! starts from nothing, an incremental backup has the latest version of each changed key, and a log segment
+//! has every version.
+//!
+//! A segment consists of *spans*: the rows of a table or partition, the entries of an index, or the catalog.
+//! A span that was not in use in the previous segment is backed up *in full*. This covers all
+//! non-transactional changes, because SST files are ingested only into spans that are not in use yet, and
+//! ranges are destroyed only in spans that are no longer in use.
 
 mod definitions;
 pub mod log;
@@ -20,27 +24,27 @@ pub use self::restore::restore;
 pub use self::take::back_up;
 use rutile_error::{Error, Result};
 
-/// Versions are kept so long for an interrupted backup or restore to go on with.
+/// How long MVCC versions are retained so that an interrupted backup or restore can resume.
 const RESUMABLE_S: u64 = 3600;
 
-/// What a backup or restore has done.
+/// The result of a backup or restore.
 pub struct Done {
-    /// Without credentials.
+    /// The backup location, without credentials.
     pub place: String,
     pub at: Timestamp,
     pub tables: usize,
-    /// As stored there.
+    /// Size in the backup storage.
     pub bytes: u64,
-    /// Of all rows and entries; a log has none.
+    /// Checksum of all rows and index entries. Log segments have none.
     pub checksum: Option<u64>,
 }
 
-/// With TiDB's number.
+/// Returns a backup error with TiDB's error number, 8124.
 fn failed(why: impl std::fmt::Display) -> Error {
     Error::BackupFailed { reason: why.to_string() }
 }
 
-/// Of a timestamp, for messages.
+/// Formats a timestamp as UTC time for messages.
 pub fn utc(ts: Timestamp) -> String {
     chrono::DateTime::from_timestamp_millis(ts.physical_ms() as i64).unwrap_or_default().to_string()
 }
@@ -49,12 +53,12 @@ async fn check_stores(client: &Client) -> Result<()> {
     match client.learn_release().await?.has(Feature::Export) {
         true => Ok(()),
         false => Err(failed(
-            "all stores and placement drivers must be Rutile's, of 0.2 or newer; until then there is mysqldump",
+            "all stores and PD nodes must run Rutile 0.2 or newer; use mysqldump instead",
         )),
     }
 }
 
-/// Keeps garbage collection from passing a timestamp.
+/// A service safe point that keeps GC from passing a timestamp.
 struct Hold<'a> {
     client: &'a Client,
     name: String,
@@ -65,7 +69,7 @@ impl<'a> Hold<'a> {
         Hold { client, name: format!("rutile-{purpose}-{place}") }
     }
 
-    /// False if it is too late for that.
+    /// Sets the safe point to `ts` with a TTL of `seconds`. Returns `false` if GC has already passed `ts`.
     async fn keep(&self, ts: Timestamp, seconds: u64) -> Result<bool> {
         let pd = self.client.pd();
         let oldest =
@@ -77,7 +81,7 @@ impl<'a> Hold<'a> {
         self.keep(Timestamp::ZERO, 0).await.map(drop)
     }
 
-    /// Renews it as long as `work` takes.
+    /// Runs `work` while periodically renewing the safe point.
     async fn during<T>(&self, ts: Timestamp, work: impl Future<Output = Result<T>>) -> Result<T> {
         let renewing = async {
             while self.keep(ts, RESUMABLE_S).await.unwrap_or(true) {
@@ -86,7 +90,7 @@ impl<'a> Hold<'a> {
         };
         tokio::select! {
             done = work => done,
-            () = renewing => Err(failed(format!("the versions of {} are gone", utc(ts)))),
+            () = renewing => Err(failed(format!("the versions at {} have been garbage collected", utc(ts)))),
         }
     }
 }

@@ -1,7 +1,9 @@
-//! RESTORE: fills new ids that count as garbage until one change of the schema makes all of it public.
+//! RESTORE. Data is written under new table IDs that are registered as garbage until one schema change
+//! publishes them all.
 //!
-//! Whole spans come as table files, beneath whatever transactions write; changes come by transactions, the oldest first. Each of these writes the
-//! [`Checkpoint`] (`mrestore` subject): so the same statement goes on after an interruption, and only one at a time.
+//! Full spans are ingested as SST files, below any transactional write. Incremental changes are then applied
+//! by transactions, oldest first. Each transaction also writes the checkpoint (key `mrestore` + subject), so
+//! repeating the statement resumes an interrupted restore, and only one session can run it at a time.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -30,21 +32,21 @@ use rutile_error::{Error, Result};
 use rutile_parser::ast::{Backup, BackupOf, ObjectName};
 use rutile_planner::context::StatementContext;
 
-/// Of a smaller block no table file is made.
+/// Smaller blocks are written by transactions instead of being ingested.
 const FILE_BYTES_MIN: u64 = 32 << 10;
-/// Keys and values between two checkpoints.
+/// Size of the keys and values restored between two checkpoints.
 const CHECKPOINT_BYTES: u64 = 4 << 20;
 
-/// `None` removes.
+/// Pending writes. `None` is a deletion.
 type Writes = BTreeMap<Bytes, Option<Bytes>>;
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Checkpoint {
-    /// Tells the tries apart.
+    /// Random ID of the attempt that owns the restore.
     owner: u64,
-    /// The moment that is restored, and the number of its blocks.
+    /// The timestamp being restored and its number of blocks.
     of: (u64, usize),
-    /// Of the table files.
+    /// Commit timestamp of the ingested SST files.
     commit_ts: u64,
     first_id: i64,
     blocks_done: usize,
@@ -58,7 +60,12 @@ struct Restoring<'a> {
     key: Vec<u8>,
 }
 
-/// Restores the moment `as_of`, or the last one.
+/// Restores the backup as of `as_of`, or its latest state.
+///
+/// # Errors
+///
+/// Fails if the backup is missing, corrupt or has a different password, a target table exists, or the
+/// statement is cancelled.
 pub async fn restore(
     backup: &Backup,
     renamed: Option<&ObjectName>,
@@ -127,7 +134,7 @@ fn renaming(of: &BackupOf, name: &ObjectName, ctx: &StatementContext) -> Result<
         _ => return Err(failed("AS renames one database or one table")),
     };
     if ctx.schema.database(database).is_some_and(|entry| entry.info.id.0 < 0) {
-        return Err(failed(format!("{database} is the server's own database")));
+        return Err(failed(format!("{database} is a system database")));
     }
     check_table_name(database).and(check_table_name(&name.name))?;
     Ok(Renaming { database: database.to_owned(), table })
@@ -148,7 +155,7 @@ fn moment(
     let found =
         segments.iter().filter_map(|segment| segment.moment(end_of_ms)).max().filter(|_| as_of <= last);
     let found = found.ok_or_else(|| {
-        storage.failed(format!("reaches from {} to {}, not to {}", utc(first), utc(last), utc(as_of)))
+        storage.failed(format!("covers {} to {}, which does not include {}", utc(first), utc(last), utc(as_of)))
     })?;
     if found < as_of {
         let warning = Error::EarlierBackupRestored { time: utc(found) };
@@ -157,7 +164,7 @@ fn moment(
     Ok(found)
 }
 
-/// New ids by old ones.
+/// Maps the backed-up table IDs to the new ones.
 fn new_ids(target: &Target) -> HashMap<TableId, TableId> {
     let pairs = target.tables.iter().flat_map(|table| {
         table
@@ -170,7 +177,7 @@ fn new_ids(target: &Target) -> HashMap<TableId, TableId> {
     pairs.collect()
 }
 
-/// Numbers that were given out are not given out again.
+/// Returns the writes that restore the AUTO_INCREMENT and row ID counters, so that values are not reused.
 fn sequences(target: &Target, records: &Writes) -> Writes {
     let keys = new_ids(target).into_iter().flat_map(|(old, new)| {
         [Sequence::Increment, Sequence::RowId].map(|of| (auto_id::key(old, of), auto_id::key(new, of)))
@@ -192,7 +199,7 @@ impl Restoring<'_> {
         Ok(records)
     }
 
-    /// In the order in which they take effect, and whether they become table files.
+    /// Returns the blocks in the order to apply them, each with whether it is ingested as an SST file.
     async fn blocks(&self, segments: &[Segment], target: &Target) -> Result<Vec<(Block, bool)>> {
         let spans = target.tables.iter().flat_map(|table| spans_of(&table.old)).collect();
         let layers = layers(&self.storage, segments, self.at, spans).await?.into_values().flatten();
@@ -206,7 +213,7 @@ impl Restoring<'_> {
             .collect())
     }
 
-    /// Takes an interrupted try over, or new ids.
+    /// Takes over an interrupted attempt, or allocates new table IDs.
     async fn claim(
         &self,
         target: &mut Target,
@@ -282,7 +289,7 @@ impl Restoring<'_> {
                 unnoted = 0;
             }
         }
-        // Nobody can take over what is about to be public.
+        // Delete the checkpoint, so that no other session can take over data that is about to be published.
         self.commit(writes, checkpoint.owner, None).await
     }
 
@@ -291,7 +298,7 @@ impl Restoring<'_> {
         let known: Option<Checkpoint> =
             txn.get(&self.key).await?.map(|value| meta::decode(&self.key, &value)).transpose()?;
         if known.is_none_or(|known| known.owner != owner) {
-            return Err(failed("another session goes on with this restore"));
+            return Err(failed("another session has taken over this restore"));
         }
         writes.insert(self.key.clone().into(), next.map(meta::encode).transpose()?.map(Bytes::from));
         for (key, value) in writes {
@@ -303,7 +310,8 @@ impl Restoring<'_> {
         Ok(txn.commit().await.map(drop)?)
     }
 
-    /// Has the stores add up what they now have, which must be what `summed` says. Answers the checksum, and the rows of each table.
+    /// Verifies the checksums of the restored data against `checksum_segment`. Returns the total checksum and
+    /// the row count of each table.
     async fn compare(
         &self,
         target: &Target,
@@ -321,7 +329,7 @@ impl Restoring<'_> {
                 if let Some(span) = wanted.get(&old).filter(|span| span.sum != sum) {
                     let (name, had) = (&table.old.name, span.sum);
                     return Err(self.storage.failed(format!(
-                        "is damaged: table {name} had {had:?}, and would come back with {sum:?}"
+                        "is corrupt: checksum mismatch for table {name}: expected {had:?}, got {sum:?}"
                     )));
                 }
                 all += sum;

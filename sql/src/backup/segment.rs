@@ -1,10 +1,10 @@
-//! What a place holds, and which of it makes up a moment.
+//! The layout of a backup location, and the selection of the segments needed for a timestamp.
 //!
 //! ```text
-//! rutile-backup.json        the label
-//! segments/TO-FROM-KIND     a Manifest, written last: what has none does not count
-//! data/TO/FILE              sealed blocks, each a sorted file of a store
-//! pending, notes/TO/FILE    the segment that is being made, and what its files cover
+//! rutile-backup.json        backup metadata
+//! segments/TO-FROM-KIND     a Manifest; written last, so a segment without one is incomplete
+//! data/TO/FILE              sealed blocks, each a sorted file exported by a store
+//! pending, notes/TO/FILE    the segment in progress, and the ranges that its files cover
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,36 +19,38 @@ use super::{failed, utc};
 use rutile_error::Result;
 use rutile_executor::bulk::Pace;
 
-/// Manifests that are read at a time.
+/// Number of manifests read concurrently.
 const READ_AHEAD: usize = 16;
 
-/// What the keys of a span begin with, in hexadecimal.
+/// The key prefix of a span, in hexadecimal.
 pub type SpanId = String;
 
-/// From one timestamp to another; a full backup is from 0.
+/// A backup segment, covering the changes between two timestamps. A full backup starts at 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Segment {
     pub to: u64,
     pub from: u64,
-    /// It has every version, so every moment in between.
+    /// Whether the segment has every version, so that any timestamp within it can be restored.
     pub is_log: bool,
 }
 
+/// The contents of a segment, by span.
 pub type Manifest = BTreeMap<SpanId, Span>;
 
-/// What a segment has of a span.
+/// The data of one span in a segment.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct Span {
-    /// It needs no earlier segment.
+    /// Whether the span is complete without earlier segments.
     pub is_whole: bool,
-    /// At the segment's end.
+    /// Whether the span is in use at the end of the segment.
     pub is_in_use: bool,
-    /// Of all its pairs then, changed or not; not in a log.
+    /// Checksum of all of the span's pairs at the end of the segment, changed or not. Not set in log
+    /// segments.
     pub sum: Sum,
     pub blocks: Vec<Block>,
 }
 
-/// Of pairs, whatever their table's id is.
+/// The count and checksum of key-value pairs, independent of their table ID.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sum {
     pub pairs: u64,
@@ -61,7 +63,7 @@ impl std::ops::AddAssign for Sum {
     }
 }
 
-/// Where a sorted file is.
+/// The location of one exported sorted file within a data file.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Block {
     pub file: String,
@@ -70,12 +72,16 @@ pub struct Block {
 }
 
 impl Block {
-    /// What it is sealed with.
+    /// Returns the name that the block is sealed with.
     pub fn name(&self) -> String {
         format!("{} at {}", self.file, self.offset)
     }
 
-    /// Of each key the last version at or before `at`.
+    /// Reads the block and returns the latest version of each key at or before `at`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the block cannot be read or is corrupt.
     pub async fn read(&self, storage: &Storage, at: Timestamp) -> Result<Vec<Version>> {
         let file = storage.unseal(
             &self.name(),
@@ -93,7 +99,7 @@ impl Block {
 }
 
 impl Segment {
-    /// Of its manifest.
+    /// Returns the path of the segment's manifest.
     pub fn name(self) -> String {
         let kind = if self.is_log {
             "log"
@@ -105,16 +111,25 @@ impl Segment {
         format!("segments/{}-{}-{kind}", self.to, self.from)
     }
 
-    /// The oldest timestamp that it reads.
+    /// Returns the oldest timestamp that writing the segment reads.
     pub fn since(self) -> Timestamp {
         Timestamp(if self.from == 0 { self.to } else { self.from })
     }
 
+    /// Reads the segment's manifest.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the manifest is missing, unreadable or corrupt.
     pub async fn manifest(self, storage: &Storage) -> Result<Manifest> {
-        storage.record(&self.name()).await?.ok_or_else(|| storage.failed(format!("has lost {}", self.name())))
+        storage.record(&self.name()).await?.ok_or_else(|| storage.failed(format!("is missing {}", self.name())))
     }
 
-    /// All of a place, the newest first.
+    /// Lists the segments of a location, newest first.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the storage cannot be listed.
     pub async fn list(storage: &Storage) -> Result<Vec<Segment>> {
         let parse = |name: &String| {
             let mut parts = name.split('-');
@@ -128,20 +143,25 @@ impl Segment {
         Ok(all.into_iter().rev().collect())
     }
 
-    /// The last moment at or before `at` that it leads to.
+    /// Returns the latest timestamp at or before `at` that this segment can restore.
     pub fn moment(self, at: Timestamp) -> Option<Timestamp> {
         (self.to <= at.0 || self.is_log && self.from < at.0).then_some(Timestamp(self.to.min(at.0)))
     }
 }
 
-/// For each span what makes it as it was at `at`: a whole one, then its changes. Segments may overlap: a version does no harm twice.
+/// Returns the layers that restore each span as of `at`: a full copy followed by its changes. Segments may
+/// overlap, because applying a version twice is harmless.
+///
+/// # Errors
+///
+/// Fails if a required segment is missing or its manifest cannot be read.
 pub async fn layers(
     storage: &Storage,
     segments: &[Segment],
     at: Timestamp,
     spans: Vec<SpanId>,
 ) -> Result<BTreeMap<SpanId, Vec<Span>>> {
-    // Up to where each is still missing.
+    // For each span, the timestamp up to which data is still missing.
     let mut missing: BTreeMap<SpanId, u64> = spans.into_iter().map(|span| (span, at.0)).collect();
     let mut found: BTreeMap<SpanId, Vec<Span>> = BTreeMap::new();
     let usable: Vec<Segment> =
@@ -153,7 +173,7 @@ pub async fn layers(
         let Some((segment, manifest)) = manifests.next().await.filter(|(segment, _)| segment.to >= until)
         else {
             return Err(
-                storage.failed(format!("has lost the segment that leads to {}", utc(Timestamp(until))))
+                storage.failed(format!("is missing the segment that ends at {}", utc(Timestamp(until))))
             );
         };
         for (id, span) in manifest? {

@@ -1,4 +1,5 @@
-//! Where backups are: a folder or a bucket. Everything but the label is sealed with its name: encrypted, or at least checksummed.
+//! Backup storage: a local directory or an object store bucket. Every object except the metadata file is
+//! *sealed* with its name: encrypted, or at least checksummed.
 
 use std::num::NonZeroU32;
 use std::ops::Range;
@@ -26,31 +27,31 @@ use rutile_executor::bulk::Pace;
 
 const LABEL: &str = "rutile-backup.json";
 const NO_PLACE: &str =
-    "a place reads file:///folder, s3://bucket/folder, gs://bucket/folder or az://container/folder";
+    "the location must be file:///directory, s3://bucket/prefix, gs://bucket/prefix or az://container/prefix";
 const FORMAT: u32 = 1;
-const PASSWORD_ROUNDS: NonZeroU32 = NonZeroU32::new(600_000).expect("some");
-/// A place that has answered once is waited for so long.
+const PASSWORD_ROUNDS: NonZeroU32 = NonZeroU32::new(600_000).expect("nonzero");
+/// How long requests are retried once the storage has responded successfully.
 const PATIENCE: Duration = Duration::from_secs(300);
-/// So often a call may fail while the bucket answers others.
+/// Maximum number of failures of one request while the bucket serves other requests.
 const REFUSALS_MAX: u32 = 15;
 
-/// What a place is for.
+/// The metadata of a backup location.
 #[derive(Serialize, Deserialize)]
 pub struct Label {
     format: u32,
     pub cluster_id: u64,
     pub scope: Scope,
-    /// If it is encrypted.
+    /// The key derivation salt, if the backup is encrypted.
     salt: Option<[u8; 16]>,
-    /// Nothing, sealed: tells a wrong password from damage.
+    /// A sealed empty message, which distinguishes a wrong password from corruption.
     proof: Vec<u8>,
 }
 
-/// An open place.
+/// An open backup location.
 pub struct Storage {
     store: Arc<dyn ObjectStore>,
     root: Path,
-    /// Without credentials.
+    /// The URL without credentials.
     pub place: String,
     pub key: Option<[u8; 32]>,
     patience: Duration,
@@ -67,14 +68,14 @@ macro_rules! bucket {
     }};
 }
 
-/// What stands behind `?`, under the names that `object_store` has for it.
+/// Converts the URL's query parameters to `object_store` options.
 fn options(url: &Url) -> Vec<(String, String)> {
     let option = |name: &str, value: &str| match (url.scheme(), name) {
         ("s3", "access-key") => ("access_key_id".to_owned(), value.to_owned()),
-        // Keys have `+`, and no blanks.
+        // URL decoding turns `+` into a space, but keys contain `+` and never spaces.
         _ => (name.replace('-', "_"), value.replace(' ', "+")),
     };
-    // Of no effect unless somebody names an endpoint with http://.
+    // `allow_http` has no effect unless the endpoint is an `http://` URL.
     url.query_pairs()
         .map(|(name, value)| option(&name, &value))
         .chain([option("allow_http", "true")])
@@ -82,7 +83,11 @@ fn options(url: &Url) -> Vec<(String, String)> {
 }
 
 impl Storage {
-    /// A URL, and what of it names the place.
+    /// Parses a URL. Also returns the location: the URL without credentials and options.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the URL is invalid.
     pub fn place_of(url: &str) -> Result<(Url, String)> {
         let url = Url::parse(url).map_err(|_| failed(NO_PLACE))?;
         let place = format!(
@@ -94,7 +99,11 @@ impl Storage {
         Ok((url, place))
     }
 
-    /// Asks nobody yet.
+    /// Opens a location without any I/O.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the URL, its scheme or its options are invalid.
     pub fn open(url: &str) -> Result<Storage> {
         let (url, place) = Storage::place_of(url)?;
         let store: Arc<dyn ObjectStore> = match url.scheme() {
@@ -113,25 +122,34 @@ impl Storage {
         })
     }
 
-    /// Reads the label, if there is one, and takes the password.
+    /// Reads the metadata, if there is any, and verifies the password.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the metadata is unreadable, corrupt or from a newer release, or the password is wrong,
+    /// missing or unexpected.
     pub async fn unlock(&mut self, password: Option<&str>) -> Result<Option<Label>> {
         let Some(text) = self.get(LABEL).await? else { return Ok(None) };
         let label: Label = serde_json::from_slice(&text).map_err(|_| self.damaged(LABEL))?;
         self.key = match (label.salt, password) {
-            _ if label.format > FORMAT => return Err(self.failed("is of a newer release")),
+            _ if label.format > FORMAT => return Err(self.failed("was written by a newer release")),
             (Some(salt), Some(password)) => Some(derive(password, salt).await?),
-            (Some(_), None) => return Err(self.failed("is encrypted: give its ENCRYPTION_PASSWORD")),
+            (Some(_), None) => return Err(self.failed("is encrypted: specify its ENCRYPTION_PASSWORD")),
             (None, Some(_)) => {
-                return Err(self.failed("is not encrypted: leave the password out, or take another place"));
+                return Err(self.failed("is not encrypted: omit the password or use another location"));
             }
             (None, None) => None,
         };
-        self.unseal(LABEL, &label.proof).map_err(|_| self.failed("has another password"))?;
+        self.unseal(LABEL, &label.proof).map_err(|_| self.failed("was encrypted with a different password"))?;
         self.patience = PATIENCE;
         Ok(Some(label))
     }
 
-    /// Gives an unused place its label.
+    /// Initializes an unused location by writing its metadata.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the metadata cannot be written.
     pub async fn create(&mut self, cluster_id: u64, scope: Scope, password: Option<&str>) -> Result<Label> {
         let salt = rand::random();
         if let Some(password) = password {
@@ -149,20 +167,20 @@ impl Storage {
         Ok(label)
     }
 
-    /// An error about this place.
+    /// Returns an error about this location.
     pub fn failed(&self, what: impl std::fmt::Display) -> rutile_error::Error {
         failed(format!("{} {what}", self.place))
     }
 
     fn damaged(&self, name: &str) -> rutile_error::Error {
-        self.failed(format!("is damaged: {name} is not as it was written"))
+        self.failed(format!("is corrupt: {name} failed its integrity check"))
     }
 
     fn cipher(&self) -> Option<LessSafeKey> {
         self.key.map(|key| LessSafeKey::new(UnboundKey::new(&AES_256_GCM, &key).expect("32 bytes")))
     }
 
-    /// Data, then its CRC-32; or encrypted data, tag and nonce.
+    /// Seals data: appends a CRC-32 or, with a key, encrypts it and appends the tag and nonce.
     pub fn seal(&self, name: &str, data: &[u8]) -> Vec<u8> {
         let Some(cipher) = self.cipher() else { return [data, &crc(name, data)].concat() };
         let (mut sealed, nonce) = (data.to_vec(), rand::random::<[u8; NONCE_LEN]>());
@@ -173,6 +191,11 @@ impl Storage {
         sealed
     }
 
+    /// Verifies, and if necessary decrypts, the output of [`Self::seal`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if the checksum or authentication tag does not match.
     pub fn unseal(&self, name: &str, sealed: &[u8]) -> Result<Vec<u8>> {
         let opened = match self.cipher() {
             None => sealed
@@ -212,14 +235,18 @@ impl Storage {
 refusals += u32::from(self.store.head(&self.path(LABEL)).await.is_ok());
                     tokio::time::sleep(Duration::from_secs(1)).await;
                 }
-                // The last place where `object_store` looks for them: the cloud's service for its machines.
-Err(error) if error.to_string().contains("//169.254.169.254/") => return Err(self.failed("cannot be used: there are no credentials in the address or in the SQL server's environment")),
+                // The instance metadata service is the last place where `object_store` looks for credentials.
+Err(error) if error.to_string().contains("//169.254.169.254/") => return Err(self.failed("cannot be used: there are no credentials in the URL or in the SQL server's environment")),
 done => return done.map_err(|error| self.failed(format!("cannot be used: {error}"))),
             }
         }
     }
 
-    /// Durably, and as a whole or not at all.
+    /// Writes an object atomically and durably.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the storage cannot be written.
     pub async fn put(&self, name: &str, data: Bytes) -> Result<()> {
         let path = self.path(name);
         if !self.is_folder() {
@@ -244,28 +271,45 @@ done => return done.map_err(|error| self.failed(format!("cannot be used: {error}
         .await
     }
 
+    /// # Errors
+    ///
+    /// Fails if the range cannot be read.
     pub async fn get_range(&self, name: &str, range: Range<u64>) -> Result<Bytes> {
         let path = self.path(name);
         self.patiently(|| self.store.get_range(&path, range.clone())).await
     }
 
-    /// The names in a folder, without the folder's.
+    /// Lists the file names in a directory.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the storage cannot be listed.
     pub async fn list(&self, folder: &str) -> Result<Vec<String>> {
         let path = self.path(folder);
         let found: Vec<_> = self.patiently(|| self.store.list(Some(&path)).try_collect()).await?;
         Ok(found.iter().filter_map(|found| found.location.filename()).map(str::to_owned).collect())
     }
 
-    /// What does no harm if it stays.
+    /// Deletes an object, ignoring errors.
     pub async fn discard(&self, name: &str) {
         let _ = self.store.delete(&self.path(name)).await;
     }
 
+    /// Writes a record as compressed, sealed JSON.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the record cannot be serialized or written.
     pub async fn put_record(&self, name: &str, record: &impl Serialize) -> Result<()> {
         let packed = zstd::bulk::compress(&serde_json::to_vec(record).map_err(failed)?, 0).map_err(failed)?;
         self.put(name, self.seal(name, &packed).into()).await
     }
 
+    /// Reads a record written by [`Self::put_record`], or `None` if it does not exist.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the record cannot be read or is corrupt.
     pub async fn record<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>> {
         let Some(sealed) = self.get(name).await? else { return Ok(None) };
         let text = zstd::decode_all(&self.unseal(name, &sealed)?[..]).map_err(|_| self.damaged(name))?;
@@ -287,12 +331,12 @@ async fn derive(password: &str, salt: [u8; 16]) -> Result<[u8; 32]> {
         .await
 }
 
-/// `object_store` syncs no file.
+/// Writes a local file atomically and durably. `object_store` does not fsync.
 fn write_synced(file: &std::path::Path, data: &[u8]) -> std::io::Result<()> {
     let folder = file.parent().unwrap_or(file);
     let made = folder.ancestors().take_while(|folder| !folder.exists()).count();
     std::fs::create_dir_all(folder)?;
-    // It lists no such name.
+    // `object_store` does not list names of this form.
     let unfinished = folder.join(format!("unfinished#{}", rand::random::<u32>()));
     std::fs::write(&unfinished, data)?;
     std::fs::File::open(&unfinished)?.sync_all()?;

@@ -1,4 +1,5 @@
-//! Makes a segment. The stores read, sort and pack; here their files are sealed and put away, so that they need no credentials and no common folder.
+//! Writes a backup segment. The stores scan, sort and compress the data. The SQL server seals and uploads
+//! their files, so the stores need neither credentials nor a shared directory.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -19,14 +20,19 @@ use rutile_parser::ast::{Backup, BackupKind};
 use rutile_planner::context::StatementContext;
 
 const PENDING: &str = "pending";
-/// A file ends when it is so large,
+/// Size at which a data file is closed.
 const FILE_BYTES: usize = 16 << 20;
-/// or so old: no more is lost by an interruption.
+/// Age at which a data file is closed, which bounds the work lost in an interruption.
 const FILE_AGE: Duration = Duration::from_secs(2);
-/// Enough for a backup each day.
+/// Default retention of MVCC versions for the next incremental backup; enough for daily backups.
 const KEEP_HOURS: u64 = 26;
 
-/// BACKUP.
+/// Executes BACKUP.
+///
+/// # Errors
+///
+/// Fails if the scope does not exist, the location is unusable or holds another backup, or the statement is
+/// cancelled.
 pub async fn back_up(backup: &Backup, kind: BackupKind, ctx: &StatementContext) -> Result<Done> {
     let (client, options, scope) = (&ctx.client, &backup.options, Scope::of(&backup.of, ctx)?);
     scope.check(&ctx.schema)?;
@@ -64,7 +70,7 @@ pub async fn back_up(backup: &Backup, kind: BackupKind, ctx: &StatementContext) 
     work.shown("backup", format!("{scope} to {}", storage.place), ctx, Box::pin(taking)).await
 }
 
-/// A place is for one scope of one cluster.
+/// Opens or initializes the location. A location holds one scope of one cluster.
 async fn claim(backup: &Backup, scope: &Scope, client: &Client) -> Result<Storage> {
     let (mut storage, password, cluster_id) =
         (Storage::open(&backup.url)?, backup.options.password.as_deref(), client.cluster_id().get());
@@ -73,13 +79,13 @@ async fn claim(backup: &Backup, scope: &Scope, client: &Client) -> Result<Storag
         None => storage.create(cluster_id, scope.clone(), password).await?,
     };
     match (label.cluster_id == cluster_id, label.scope == *scope) {
-        (false, _) => Err(storage.failed("has the backups of another cluster: take another place")),
-        (_, false) => Err(storage.failed(format!("has the backups of {}: take another place", label.scope))),
+        (false, _) => Err(storage.failed("contains backups of another cluster: use another location")),
+        (_, false) => Err(storage.failed(format!("contains backups of {}: use another location", label.scope))),
         _ => Ok(storage),
     }
 }
 
-/// The segment to be made, which may have been begun before, and the one that it goes on from.
+/// Chooses the segment to write, possibly an interrupted one, and returns it with its predecessor.
 async fn choose(
     storage: &Storage,
     kind: BackupKind,
@@ -115,7 +121,7 @@ async fn choose(
     Ok((segment, before))
 }
 
-/// A range that has been read.
+/// A key range that has been exported.
 #[derive(Serialize, Deserialize)]
 struct Piece {
     span: SpanId,
@@ -125,7 +131,7 @@ struct Piece {
     block: Option<Block>,
 }
 
-/// Blocks that are put away together.
+/// A data file: blocks that are uploaded together.
 struct File {
     id: u64,
     data: Vec<u8>,
@@ -145,11 +151,15 @@ struct Taking<'a> {
     segment: Segment,
     work: &'a Work,
     manifest: Mutex<Manifest>,
-    /// What is left to be read, a region's part each.
+    /// The ranges that remain to be exported, each within one region.
     parts: Mutex<Vec<(SpanId, KeyRange)>>,
 }
 
-/// Writes a segment, or what is missing of it.
+/// Writes a segment, or the parts that an interrupted attempt left out.
+///
+/// # Errors
+///
+/// Fails if an export request or the backup storage fails, or an uploaded file is missing.
 pub async fn write(
     client: &Client,
     storage: &Storage,
@@ -164,7 +174,7 @@ pub async fn write(
     };
     let snapshot = client.snapshot(Timestamp(segment.to));
     let (manifest, catalog) = definitions::plan(&snapshot, scope, segment, &known).await?;
-    // A log has to keep up with the clients.
+    // A log backup must keep up with writes, so it runs at normal priority.
     let snapshot = if segment.is_log { snapshot } else { snapshot.in_background() };
     let taking =
         Taking { storage, snapshot, segment, work, manifest: Mutex::new(manifest), parts: Mutex::default() };
@@ -189,7 +199,7 @@ pub async fn write(
         });
     }
     if let Some(lost) = named.first() {
-        return Err(storage.failed(format!("has lost {lost} meanwhile")));
+        return Err(storage.failed(format!("is missing {lost}, which this backup wrote earlier")));
     }
     storage.put_record(&segment.name(), &manifest).await?;
     for note in taking.notes().await? {
@@ -219,7 +229,7 @@ impl Taking<'_> {
         span.blocks.extend(piece.block);
     }
 
-    /// Takes what an earlier try has done, and leaves the rest as parts.
+    /// Reuses the ranges that an earlier attempt exported and queues the rest.
     async fn find_parts(&self, client: &Client) -> Result<()> {
         let mut done: Vec<Piece> = Vec::new();
         for note in self.notes().await? {
@@ -231,7 +241,7 @@ impl Taking<'_> {
         for span in spans {
             let (mut rest, mut gaps) = (range_of(&span), Vec::new());
             while let Some(piece) = done.pop_if(|piece| piece.span == span) {
-                // Two tries may have run at once.
+                // Two attempts may have run concurrently, so ranges can overlap.
                 if piece.start[..] >= rest.start[..] {
                     gaps.push(KeyRange::new(
                         std::mem::replace(&mut rest.start, piece.end.clone().into()),

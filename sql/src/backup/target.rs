@@ -1,4 +1,4 @@
-//! What a restore makes of the catalog in a backup. Pure.
+//! Computes the catalog objects that a restore creates from the catalog in a backup, without any I/O.
 
 use std::sync::Arc;
 
@@ -9,36 +9,40 @@ use rutile_catalog::privilege::AccountSet;
 use rutile_catalog::service::Ids;
 use rutile_error::{Error, Result};
 
-/// Another name for the one database that is restored, and perhaps for its one table.
+/// The new name of the single restored database and, optionally, of its single table.
 pub struct Renaming {
     pub database: String,
     pub table: Option<String>,
 }
 
-/// A table as it was, and as it will be.
+/// A table's definition in the backup and after the restore.
 pub struct Table {
     pub database: String,
     pub old: Arc<TableInfo>,
     pub new: TableInfo,
 }
 
-/// All that comes back.
+/// All objects to restore.
 #[derive(Default)]
 pub struct Target {
     databases: Vec<DatabaseInfo>,
     pub tables: Vec<Table>,
-    /// Accounts and bindings.
+    /// Accounts and plan bindings.
     others: Vec<Change>,
-    /// Foreign keys whose parents do not come along: these may have lost rows since.
+    /// Foreign keys that are dropped because their parents are not restored and may have lost rows since.
     pub lost_keys: Vec<String>,
 }
 
 impl Target {
-    /// `records`: the catalog of the backup.
+    /// Selects and renames the objects in `scope`. `records` is the catalog of the backup.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the backup does not contain everything in the scope.
     pub fn of(records: Vec<Change>, scope: &Scope, renaming: Option<&Renaming>) -> Result<Target> {
         let then = InfoSchema::default().with_changes(0, &records);
         scope.check(&then).map_err(|error| {
-            super::failed(format!("at that moment it does not have what is asked for ({error})"))
+            super::failed(format!("the backup does not contain the requested objects at that time ({error})"))
         })?;
         let comes_along = |database: &str, table: &str| {
             then.permanent(database, table).is_some_and(|table| scope.has_table(database, table))
@@ -66,7 +70,7 @@ impl Target {
         Ok(target)
     }
 
-    /// Gives the tables ids from `first` on; answers the next one.
+    /// Assigns consecutive IDs, starting at `first`, to the tables. Returns the next free ID.
     pub fn renumber(&mut self, first: i64) -> i64 {
         self.tables.iter_mut().fold(first, |next, table| {
             table.new.renumber(TableId(next));
@@ -74,12 +78,16 @@ impl Target {
         })
     }
 
-    /// What their keys are under.
+    /// Returns the new physical IDs of all tables.
     pub fn physical_ids(&self) -> impl Iterator<Item = TableId> {
         self.tables.iter().flat_map(|table| table.new.physical_ids())
     }
 
-    /// Nothing that is there is ever replaced.
+    /// Checks that no restored table exists already. A restore never replaces a table.
+    ///
+    /// # Errors
+    ///
+    /// Returns error 1050 if a table exists.
     pub fn check_free(&self, schema: &InfoSchema) -> Result<()> {
         if let Some(taken) =
             self.tables.iter().find(|table| schema.permanent(&table.database, &table.new.name).is_some())
@@ -92,7 +100,11 @@ impl Target {
         Ok(())
     }
 
-    /// What makes all of it public at once.
+    /// Returns the catalog changes that atomically publish all restored objects.
+    ///
+    /// # Errors
+    ///
+    /// Returns error 1050 if a table exists.
     pub fn changes(&self, schema: &InfoSchema, ids: &mut Ids) -> Result<Vec<Change>> {
         self.check_free(schema)?;
         let mut changes: Vec<Change> = self.physical_ids().map(Change::KeepData).collect();
@@ -121,7 +133,7 @@ impl Target {
     }
 }
 
-/// Foreign keys and views name what has come along by its new name.
+/// Updates foreign keys and views to the new names of the restored tables.
 fn follow_names(table: &mut TableInfo, renamed: impl Fn(&str, &str) -> (String, String)) {
     for key in &mut table.foreign_keys {
         (key.parent_database, key.parent) = renamed(&key.parent_database, &key.parent);

@@ -1,4 +1,4 @@
-//! How fast a backup or restore goes, and who hears of it.
+//! Concurrency, rate limiting and progress reporting of a backup or restore.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -12,11 +12,11 @@ use rutile_planner::context::StatementContext;
 
 const TICK: Duration = Duration::from_millis(500);
 
-/// One backup or restore.
+/// The limits and progress of one backup or restore.
 pub struct Work {
     pub concurrency: usize,
     pub bytes_per_s_max: u64,
-    /// When what has been moved so far is due.
+    /// The time at which the data transferred so far is within the rate limit.
     due: parking_lot::Mutex<Instant>,
     done: AtomicU64,
     total: AtomicU64,
@@ -36,12 +36,13 @@ impl Work {
         }
     }
 
-    /// So much more is to be done.
+    /// Adds `amount` to the expected total.
     pub fn expect(&self, amount: u64) {
         self.total.fetch_add(amount, Relaxed);
     }
 
-    /// So much of it is done, which were so many bytes of keys and values; returns when the next may follow.
+    /// Records `amount` of progress, made of `bytes` of keys and values, and sleeps to respect the rate
+    /// limit.
     pub async fn advance(&self, amount: u64, bytes: u64) {
         self.done.fetch_add(amount, Relaxed);
         let due = {
@@ -55,7 +56,12 @@ impl Work {
         }
     }
 
-    /// Runs it until it ends or the statement is killed, and shows how far it is.
+    /// Runs `work` until it ends or the statement is killed, reporting its progress as a task and in the
+    /// process list.
+    ///
+    /// # Errors
+    ///
+    /// Returns the error of `work`, or `QueryInterrupted` if the statement is killed.
     pub async fn shown<T>(
         &self,
         kind: &str,
@@ -79,7 +85,7 @@ impl Work {
                     task.seconds_left().map(|seconds| format!(", {seconds} s left")).unwrap_or_default();
                 let _stage = ctx.eval.stage.enter(format!("{kind}: {}%{left}", task.percent()));
                 if let Err(error) = task.note(&ctx.client).await {
-                    tracing::debug!(%error, "nobody hears how far a {kind} is");
+                    tracing::debug!(%error, "failed to save {kind} progress");
                 }
                 if task.end.is_some() {
                     return;

@@ -1,7 +1,7 @@
-//! CREATE TABLE … SELECT: the columns that a query gives a table, and the table while it is being filled.
+//! CREATE TABLE … SELECT: derives columns from the query and manages the table while it is being filled.
 //!
-//! Nobody but its session uses the table before its rows are there; the table of a server that dies meanwhile goes as any unfinished
-//! change does.
+//! Only the creating session can use the table until it is filled. If the server dies first, the table is
+//! dropped like any other abandoned change.
 
 use std::sync::Arc;
 
@@ -21,21 +21,26 @@ use rutile_planner::plan::OutputColumn;
 use super::definition::{create_table, partition};
 use super::{database_name, job, note, temporary, writable_database};
 
-/// Longer texts become TEXT columns.
+/// Longer strings become TEXT columns.
 const VARCHAR_CHARS_MAX: u32 = 512;
-/// And such as take more bytes LONGTEXT columns.
+/// Strings with more bytes become LONGTEXT columns.
 const TEXT_BYTES_MAX: u32 = 65_535;
-/// An integer of more characters, its sign among them, may not fit into INT.
+/// Maximum display width, including the sign, of an integer that becomes an INT column.
 const INT_CHARS: u32 = 11;
 
 /// A table that is being filled.
 pub struct Filling {
     pub table: Arc<TableInfo>,
-    /// Others know its name already; `None` for a temporary table.
+    /// The change that reserves the table's name; `None` for a temporary table.
     change: Option<OwnChange>,
 }
 
-/// Whether there is a table of this name already; a note says so if that is allowed.
+/// Returns whether the table already exists, in which case IF NOT EXISTS adds a note.
+///
+/// # Errors
+///
+/// Returns `TableExists` if it exists without IF NOT EXISTS, or fails if the database is missing or not
+/// writable.
 pub fn exists(create: &CreateTable, ctx: &StatementContext) -> Result<bool> {
     let database = database_name(&create.name, ctx)?;
     writable_database(&ctx.schema, &database)?;
@@ -54,7 +59,11 @@ pub fn exists(create: &CreateTable, ctx: &StatementContext) -> Result<bool> {
     }
 }
 
-/// Makes the table, for its session alone.
+/// Creates the table, accessible only to this session.
+///
+/// # Errors
+///
+/// Fails if the table exists, has foreign keys (3978) or has an invalid definition.
 pub async fn begin(
     create: &CreateTable,
     query: &[OutputColumn],
@@ -102,7 +111,11 @@ fn check_foreign_keys(create: &CreateTable) -> Result<()> {
     Err(Error::ForeignKeyWithAtomicCreateSelect)
 }
 
-/// Shows the table to everybody, or takes it away if it could not be filled.
+/// Publishes the table, or drops it if it could not be filled.
+///
+/// # Errors
+///
+/// Fails if the catalog change cannot be committed.
 pub async fn end(filling: Filling, filled: bool, ctx: &StatementContext, catalog: &Catalog) -> Result<()> {
     let id = filling.table.id;
     let Some(own) = filling.change else {
@@ -124,11 +137,11 @@ pub async fn end(filling: Filling, filled: bool, ctx: &StatementContext, catalog
     Ok(())
 }
 
-/// The column that keeps what a query gives.
+/// Derives a table column from an output column of the query.
 fn column_of(column: &OutputColumn, ctx: &StatementContext) -> ColumnInfo {
     let table = ctx.schema.table(&column.db, &column.org_table);
     let named = table.and_then(|table| table.column(&column.org_name)).map(|(_, info)| info);
-    // A view's columns are as long as what they show may get.
+    // A view column has no stored type to copy, so its type is derived like that of an expression.
     let source = named.filter(|_| table.is_some_and(|table| table.view.is_none()));
     let mut info = ColumnInfo {
         id: ColumnId(0),
@@ -155,7 +168,7 @@ fn column_of(column: &OutputColumn, ctx: &StatementContext) -> ColumnInfo {
         {
             source.default.clone()
         }
-        // As MySQL has it: the column is not to be left out, though it may be NULL.
+        // As in MySQL, the column is nullable but has no default.
         Some(source) if source.ty.not_null && !info.ty.not_null => ColumnDefault::None,
         _ if !info.ty.not_null => ColumnDefault::Null,
         _ if info.ty.is_blob() => ColumnDefault::None,
@@ -168,7 +181,7 @@ fn column_of(column: &OutputColumn, ctx: &StatementContext) -> ColumnInfo {
     info
 }
 
-/// The type of a column for the values of an expression.
+/// Returns the column type used to store the values of an expression.
 pub fn stored_type(ty: &FieldType) -> FieldType {
     let mut stored = ty.clone();
     match ty.tp {

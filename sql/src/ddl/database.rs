@@ -23,6 +23,9 @@ fn refuse_unsupported(options: &DatabaseOptions) -> Result<()> {
     Ok(())
 }
 
+/// # Errors
+///
+/// Returns `DbCreateExists` or `WrongDbName`, or fails if an option is invalid.
 pub async fn create(create: &CreateDatabase, ctx: &StatementContext, catalog: &Catalog) -> Result<()> {
     let name = &create.name;
     if name.is_empty() || name.ends_with(' ') {
@@ -56,6 +59,9 @@ pub async fn create(create: &CreateDatabase, ctx: &StatementContext, catalog: &C
     Ok(())
 }
 
+/// # Errors
+///
+/// Fails if the database is missing or not writable, or an option is invalid.
 pub async fn alter(alter: &AlterDatabase, ctx: &StatementContext, catalog: &Catalog) -> Result<()> {
     let name = match &alter.name {
         Some(name) => name.clone(),
@@ -77,6 +83,10 @@ pub async fn alter(alter: &AlterDatabase, ctx: &StatementContext, catalog: &Cata
     Ok(())
 }
 
+/// # Errors
+///
+/// Fails if the database is missing, is a system database, or has tables referenced from outside. Also fails
+/// on a metadata lock timeout.
 pub async fn drop(drop: &DropDatabase, ctx: &StatementContext, catalog: &Catalog) -> Result<()> {
     if drop.name.eq_ignore_ascii_case("mysql") {
         return Err(Error::NoSystemSchemaAccess);
@@ -103,7 +113,7 @@ pub async fn drop(drop: &DropDatabase, ctx: &StatementContext, catalog: &Catalog
         };
         if entry.tables.values().any(|table| table.change.is_none_or(|change| change.access != Access::None))
         {
-            // Made while the others were waited for.
+            // A table was created while waiting for the metadata locks of the others.
             return Err(Error::SchemaChanged);
         }
         tables = Some(entry.tables.len() as u64);

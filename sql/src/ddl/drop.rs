@@ -13,7 +13,12 @@ use super::definition::foreign_key;
 use super::exclusive::{Found, exclusively};
 use super::{access_denied, database_name, find_table, job, note, own_tables, temporary};
 
-/// Drops all of the tables or, if one is missing, none.
+/// Executes DROP TABLE atomically: if any table is missing, none is dropped.
+///
+/// # Errors
+///
+/// Returns `BadTable` or `NonUniqTable`, or fails if a table is referenced by a foreign key or its metadata
+/// lock times out.
 pub async fn drop_tables(drop: &DropTable, ctx: &StatementContext, catalog: &Catalog) -> Result<()> {
     let mut names = Vec::with_capacity(drop.names.len());
     for name in &drop.names {
@@ -79,7 +84,8 @@ async fn drop_permanent(
     missing(drop, absent, ctx)
 }
 
-/// The tables behind these names, and the names that have none; an error unless that is allowed.
+/// Resolves names to tables and also returns the names that do not exist. Missing tables are an error without
+/// IF EXISTS.
 fn present(
     schema: &InfoSchema,
     names: &[(String, String)],
@@ -92,7 +98,7 @@ fn present(
             return Err(Error::BadDb { db: database.clone() });
         }
         match (entry, schema.table(database, table)) {
-            // Dumps drop what they create.
+            // Dumps contain DROP TABLE IF EXISTS for the `mysql` tables, so that form is allowed.
             (Some(_), Some(info))
                 if info.kind == TableKind::System
                     && !(if_exists && database.eq_ignore_ascii_case(own_tables::DATABASE)) =>
@@ -112,7 +118,11 @@ fn present(
     }
 }
 
-/// An error for what is not there, or a note each under IF EXISTS.
+/// Reports missing tables: an error, or one note each with IF EXISTS.
+///
+/// # Errors
+///
+/// Returns `BadTable` (1051) if a table is missing without IF EXISTS.
 pub fn missing(drop: &DropTable, absent: Vec<String>, ctx: &StatementContext) -> Result<()> {
     if !drop.if_exists && !absent.is_empty() {
         return Err(Error::BadTable { table: absent.join(",") });
@@ -123,7 +133,12 @@ pub fn missing(drop: &DropTable, absent: Vec<String>, ctx: &StatementContext) ->
     Ok(())
 }
 
-/// Replaces the table by an empty one with a new id.
+/// Executes TRUNCATE by replacing the table with an empty one under a new ID.
+///
+/// # Errors
+///
+/// Fails if the table is missing, is a view or system table, is referenced by a foreign key, or its metadata
+/// lock times out.
 pub async fn truncate(name: &ObjectName, ctx: &StatementContext, catalog: &Catalog) -> Result<()> {
     if let Some(own) = temporary::find(name, ctx)? {
         temporary::truncate(own, ctx);

@@ -1,7 +1,7 @@
-//! Changes that end a table: DROP and TRUNCATE.
+//! Schema changes under an exclusive metadata lock, such as DROP and TRUNCATE.
 //!
-//! What a transaction has written to the table, and reports as committed, must not be gone: the change waits for everybody who
-//! uses the table, in every server, and whoever comes meanwhile waits for the change.
+//! A transaction must not report a successful commit to a table that no longer exists. The change therefore
+//! waits for all users of the table on all servers, and new statements wait for the change.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -13,13 +13,17 @@ use rutile_catalog::service::{Catalog, Ids};
 use rutile_error::{Error, Result};
 use rutile_planner::context::StatementContext;
 
-/// How often a change looks whether the one before it is through.
+/// Polling interval while waiting for another change to the table.
 const BUSY_PAUSE: Duration = Duration::from_millis(10);
 
 /// A table and its database.
 pub type Found = (DatabaseId, Arc<TableInfo>);
 
-/// Changes the schema once nobody uses the tables that `find` gives.
+/// Commits a schema change once no session uses the tables returned by `find`.
+///
+/// # Errors
+///
+/// Returns the error of `find` or `decide`, or fails on a metadata lock timeout or cancellation.
 pub async fn exclusively(
     ctx: &StatementContext,
     catalog: &Catalog,
@@ -30,7 +34,11 @@ pub async fn exclusively(
     exclusively_after(*own, ctx, catalog, find, async { Ok(()) }, decide).await
 }
 
-/// The same after something that needs the tables at rest.
+/// Like [`exclusively`], but first runs `prepare` while the tables are locked.
+///
+/// # Errors
+///
+/// Returns the error of `find`, `prepare` or `decide`, or fails on a metadata lock timeout or cancellation.
 pub async fn exclusively_after(
     own: TableChange,
     ctx: &StatementContext,
@@ -60,7 +68,11 @@ pub async fn exclusively_after(
     }
 }
 
-/// Tries a change again, with each new version of the schema, as long as others have one of its tables.
+/// Runs `change`, retrying at each new schema version while another change or lock holds one of its tables.
+///
+/// # Errors
+///
+/// Returns the error of `change`, `TableChanging` after `lock_wait_timeout`, or `QueryInterrupted`.
 pub async fn when_free<T, F: Future<Output = Result<T>>>(
     ctx: &StatementContext,
     catalog: &Catalog,
@@ -69,7 +81,12 @@ pub async fn when_free<T, F: Future<Output = Result<T>>>(
     when_free_unless(|| false, ctx, catalog, change).await
 }
 
-/// The same; it is tried once more when `is_unwanted` says so, and is to refuse then.
+/// Like [`retry_while_busy`], but retries immediately once `is_cancelled` returns true. `change` must then
+/// fail.
+///
+/// # Errors
+///
+/// Returns the error of `change`, `TableChanging` after `lock_wait_timeout`, or `QueryInterrupted`.
 pub async fn when_free_unless<T, F: Future<Output = Result<T>>>(
     is_unwanted: impl Fn() -> bool,
     ctx: &StatementContext,
@@ -96,7 +113,12 @@ pub async fn when_free_unless<T, F: Future<Output = Result<T>>>(
     }
 }
 
-/// Keeps new statements away from the tables, as soon as no other change of them is going on.
+/// Blocks new statements from accessing the tables, after waiting for any other change to them. Returns their
+/// IDs.
+///
+/// # Errors
+///
+/// Returns the error of `find`, `TableChanging` after `lock_wait_timeout`, or `QueryInterrupted`.
 pub async fn close(
     own: TableChange,
     ctx: &StatementContext,

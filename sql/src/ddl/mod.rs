@@ -1,8 +1,8 @@
-//! Schema changes.
+//! DDL statements.
 //!
-//! Each statement is decided by pure functions from the syntax tree and a snapshot to a list of
-//! [`Change`](rutile_catalog::model::Change)s, which [`Catalog::change`] writes with the next schema version. Changes of tables in use
-//! take several versions, one after the other ([`job`]).
+//! Pure functions turn the AST and a schema snapshot into a list of catalog changes, which `Catalog::change`
+//! commits as the next schema version. Online changes take several consecutive versions and run as jobs (see
+//! `job`).
 
 mod alter;
 pub mod backfill;
@@ -45,7 +45,11 @@ use rutile_error::{Error, Result};
 use rutile_parser::ast::{CreateTable, ObjectName, Statement};
 use rutile_planner::context::StatementContext;
 
-/// Runs a statement that changes the schema.
+/// Executes a DDL statement.
+///
+/// # Errors
+///
+/// Returns the statement's MySQL error, or fails on a metadata lock timeout, cancellation or storage error.
 pub async fn execute(statement: &Statement, ctx: &StatementContext, catalog: &Arc<Catalog>) -> Result<()> {
     match statement {
         Statement::CreateDatabase(create) => database::create(create, ctx, catalog).await,
@@ -122,7 +126,7 @@ async fn execute_create_table(create: &CreateTable, ctx: &StatementContext, cata
     }
 }
 
-/// Lets statements use a new table once nobody changes its parents without knowing of it.
+/// Makes a new child table accessible once all writers of its parent tables know about its foreign keys.
 async fn open_child(
     own: TableChange,
     table: TableId,
@@ -145,7 +149,7 @@ async fn open_child(
     }
 }
 
-/// The definition of another table without its data, comment kept and AUTO_INCREMENT begun anew.
+/// Implements CREATE TABLE … LIKE: copies the definition without foreign keys and resets AUTO_INCREMENT.
 fn table_like(
     like: &ObjectName,
     create: &CreateTable,
@@ -169,7 +173,7 @@ fn table_like(
     Ok(table)
 }
 
-/// The database a name means: its own or the current one.
+/// Returns the database of a name: its qualifier or the current database.
 fn database_name(name: &ObjectName, ctx: &StatementContext) -> Result<String> {
     match &name.schema {
         Some(schema) => Ok(schema.clone()),
@@ -177,7 +181,7 @@ fn database_name(name: &ObjectName, ctx: &StatementContext) -> Result<String> {
     }
 }
 
-/// A database in which tables may be created.
+/// Looks up a database in which tables may be created.
 fn writable_database<'a>(schema: &'a InfoSchema, name: &str) -> Result<&'a DatabaseEntry> {
     let entry = schema.database(name).ok_or_else(|| Error::BadDb { db: name.into() })?;
     if entry.info.id.0 < 0 {
@@ -186,12 +190,12 @@ fn writable_database<'a>(schema: &'a InfoSchema, name: &str) -> Result<&'a Datab
     Ok(entry)
 }
 
-/// System databases cannot be changed.
+/// Returns the error for an attempt to change a system database.
 fn access_denied(database: &str) -> Error {
     Error::DbAccessDenied { user: "root".into(), host: "%".into(), db: database.into() }
 }
 
-/// A table that must be there.
+/// Looks up a table that must exist.
 fn find_table<'a>(schema: &'a InfoSchema, database: &str, table: &str) -> Result<&'a Arc<TableInfo>> {
     if schema.database(database).is_none() {
         return Err(Error::BadDb { db: database.into() });
@@ -201,7 +205,7 @@ fn find_table<'a>(schema: &'a InfoSchema, database: &str, table: &str) -> Result
         .ok_or_else(|| Error::NoSuchTable { db: database.into(), table: table.into() })
 }
 
-/// Leaves a note for SHOW WARNINGS.
+/// Adds a note-level warning for SHOW WARNINGS.
 fn note(ctx: &StatementContext, error: &Error) {
     ctx.eval.warnings.push(Level::Note, error.code(), error.to_string());
 }

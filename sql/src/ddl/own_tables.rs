@@ -1,7 +1,7 @@
-//! Tables of `mysql` that a session writes to.
+//! Session-local copies of the `mysql` system tables.
 //!
-//! They are computed, so nobody can change them. A dump of all databases of a MySQL creates and fills them all the same: for the session that
-//! reads it they are temporary tables, of which FLUSH PRIVILEGES makes accounts.
+//! The `mysql` tables are computed and read-only, but a full MySQL dump creates and fills them. For the
+//! session that loads the dump they become temporary tables, from which FLUSH PRIVILEGES creates accounts.
 
 use std::sync::Arc;
 
@@ -15,17 +15,18 @@ fn is_within(name: &ObjectName, current: Option<&str>) -> bool {
     name.schema.as_deref().or(current).is_some_and(|database| database.eq_ignore_ascii_case(DATABASE))
 }
 
-/// Whether a name is one of a table in `mysql`.
+/// Returns whether a name refers to a table in the `mysql` database.
 pub fn is_named(name: &ObjectName, ctx: &StatementContext) -> bool {
     is_within(name, ctx.database.as_deref())
 }
 
-/// Whether a statement writes to tables of `mysql` without creating them; `current`: the current database.
+/// Returns whether a statement writes to `mysql` tables, other than by creating them. `current` is the
+/// current database.
 pub fn concern(statement: &Statement, current: Option<&str>) -> bool {
     written(statement).into_iter().any(|name| is_within(name, current))
 }
 
-/// The same table without the place that MySQL keeps it in.
+/// Returns the statement without its TABLESPACE option.
 pub fn plain(create: &CreateTable) -> CreateTable {
     let is_place =
         |option: &TableOption| matches!(option, TableOption::Other { name, .. } if name == "TABLESPACE");
@@ -34,7 +35,7 @@ pub fn plain(create: &CreateTable) -> CreateTable {
     create
 }
 
-/// The tables that a statement writes to without creating them.
+/// Returns the tables that a statement writes to, other than by creating them.
 fn written(statement: &Statement) -> Vec<&ObjectName> {
     match statement {
         Statement::Insert(insert) => vec![&insert.table],
@@ -46,7 +47,7 @@ fn written(statement: &Statement) -> Vec<&ObjectName> {
     }
 }
 
-/// Gives the session empty tables of its own in place of those computed ones that the statement writes to.
+/// Shadows each `mysql` system table that the statement writes to with an empty temporary table.
 pub fn provide(statement: &Statement, ctx: &StatementContext) {
     for name in written(statement).into_iter().filter(|name| is_named(name, ctx)) {
         let Some(entry) = ctx.schema.database(DATABASE) else { continue };

@@ -1,5 +1,5 @@
-//! RECOVER TABLE and FLASHBACK TABLE: a table that was dropped or emptied comes back as long as its rows are there, which is until garbage
-//! collection passes the drop.
+//! RECOVER TABLE and FLASHBACK TABLE. A dropped or truncated table can be restored until the GC safe point
+//! passes the drop.
 
 use std::sync::Arc;
 
@@ -16,7 +16,11 @@ use rutile_planner::context::StatementContext;
 use super::definition::create_table;
 use super::{database_name, job, writable_database};
 
-/// Brings the table back that had the name last.
+/// Restores the most recently dropped table with the given name.
+///
+/// # Errors
+///
+/// Returns `TableExists` if the target name is taken, or error 1105 if no such table is recoverable.
 pub async fn recover(recover: &RecoverTable, ctx: &StatementContext, catalog: &Catalog) -> Result<()> {
     let database = database_name(&recover.table, ctx)?;
     let name = recover.to.as_ref().unwrap_or(&recover.table.name);
@@ -36,7 +40,7 @@ pub async fn recover(recover: &RecoverTable, ctx: &StatementContext, catalog: &C
             .max_by_key(|known| known.version)
             .ok_or_else(|| Error::DroppedTableNotFound { table: recover.table.name.clone() })?;
         let mut table = TableInfo { name: name.clone(), ..TableInfo::clone(&last.table) };
-        // Its parents may have lost rows since.
+        // Foreign keys are not restored, because parent rows may have been deleted since.
         let keys = std::mem::take(&mut table.foreign_keys).len();
         let ids = std::iter::once(table.id).chain(table.physical_ids());
         let mut changes: Vec<Change> = ids.map(Change::KeepData).collect();

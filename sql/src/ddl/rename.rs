@@ -13,7 +13,12 @@ use super::definition::foreign_key;
 use super::definition::foreign_key::Place;
 use super::{access_denied, database_name, exclusive, find_table, job, writable_database};
 
-/// Renames one after the other, so that tables can change places through a third name; all or none.
+/// Executes RENAME TABLE atomically. Renames apply in order, so two tables can be swapped through a third
+/// name.
+///
+/// # Errors
+///
+/// Fails if a rename is invalid (see [`rename`]) or a metadata lock times out.
 pub async fn rename_tables(
     pairs: &[(ObjectName, ObjectName)],
     ctx: &StatementContext,
@@ -40,7 +45,12 @@ pub async fn rename_tables(
     .map(drop)
 }
 
-/// One renaming.
+/// Returns the changes for one rename.
+///
+/// # Errors
+///
+/// Fails if the source is missing, busy or a system table, the target exists, or a view would change
+/// databases (1450).
 pub fn rename(
     schema: &InfoSchema,
     from: (&str, &str),
@@ -74,7 +84,7 @@ pub fn rename(
     Ok(changes)
 }
 
-/// Whether another table has this name.
+/// Returns whether a table other than `table` has this name.
 pub fn taken(schema: &InfoSchema, database: &str, name: &str, table: TableId) -> bool {
     schema.table(database, name).is_some_and(|other| other.id != table)
 }

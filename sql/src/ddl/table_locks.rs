@@ -1,6 +1,8 @@
-//! LOCK TABLES: notes in the tables' definitions, which every server heeds, as it does while a table is being changed.
+//! LOCK TABLES. Locks are stored in the table definitions, and every server enforces them like the access
+//! limits of a schema change.
 //!
-//! They hold as long as the server that wrote them has its lease. Who locks a table waits for those who use it as it was before.
+//! A lock lasts only as long as its server's schema lease. Acquiring it waits for the users of the previous
+//! table definition.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,10 +16,14 @@ use rutile_planner::context::StatementContext;
 
 use super::exclusive;
 
-/// A table and whether others may read it.
+/// A table to lock and the access that remains for other sessions.
 pub type Wanted = (DatabaseId, Arc<TableInfo>, Access);
 
-/// Locks all of the tables that `find` gives, or none.
+/// Atomically locks all tables returned by `find`.
+///
+/// # Errors
+///
+/// Returns the error of `find`, or fails on a metadata lock timeout or cancellation.
 pub async fn lock(
     holder: LockHolder,
     ctx: &StatementContext,
@@ -63,7 +69,11 @@ fn is_held(table: &TableInfo, holder: LockHolder) -> bool {
     table.locks.iter().any(|lock| lock.holder == holder)
 }
 
-/// Gives up all locks of a holder.
+/// Releases all locks of a holder.
+///
+/// # Errors
+///
+/// Fails if the catalog change cannot be committed.
 pub async fn unlock(holder: LockHolder, catalog: &Catalog) -> Result<()> {
     catalog
         .change(|schema, _| {

@@ -1,5 +1,5 @@
-//! Temporary tables: the same definitions as those of other tables, kept by the session alone. No other server needs to know, so each
-//! change is one step.
+//! DDL for temporary tables. They have ordinary definitions but are local to the session, so every change is
+//! a single step.
 
 use std::sync::Arc;
 
@@ -19,14 +19,22 @@ use super::rebuild;
 use super::rebuild::Copier;
 use super::{alter, database_name, note, own_tables, table_like, writable_database};
 
-/// The session's own table behind a name.
+/// Returns the session's temporary table with this name.
+///
+/// # Errors
+///
+/// Returns `NoDatabase` if the name is unqualified and no database is selected.
 pub fn find<'a>(name: &ObjectName, ctx: &'a StatementContext) -> Result<Option<&'a Owned>> {
     Ok(ctx.schema.temporary(&database_name(name, ctx)?, &name.name))
 }
 
-/// CREATE TEMPORARY TABLE. Gives the table, unless there is one already and that is allowed.
+/// Executes CREATE TEMPORARY TABLE. Returns the table, or `None` if it already exists with IF NOT EXISTS.
 ///
-/// `selected`: the columns of the query behind it.
+/// `selected` holds the query's columns for CREATE TABLE … SELECT.
+///
+/// # Errors
+///
+/// Fails if the table exists, has foreign keys or partitions, or has an invalid definition.
 pub fn create(
     create: &CreateTable,
     selected: &[ColumnInfo],
@@ -68,6 +76,10 @@ fn cannot_refer() -> Error {
 }
 
 /// ALTER TABLE, CREATE INDEX and DROP INDEX.
+///
+/// # Errors
+///
+/// Fails if an action is invalid, adds a foreign key, or existing rows violate the new definition.
 pub async fn alter(owned: &Owned, actions: &[AlterAction], ctx: &StatementContext) -> Result<()> {
     let (database, old) = owned;
     let place = Place::of(&ctx.schema, &database.name, ctx);
@@ -85,7 +97,7 @@ pub async fn alter(owned: &Owned, actions: &[AlterAction], ctx: &StatementContex
         }
         (database, table.name) = (Arc::clone(&target.info), to);
     }
-    // Its rows are here: to store them anew costs little.
+    // The rows are local, so always rebuilding is cheap.
     table.id = ctx.temporary.new_id();
     let mut table = Arc::new(table);
     let copied = async {
@@ -109,7 +121,7 @@ pub async fn alter(owned: &Owned, actions: &[AlterAction], ctx: &StatementContex
     Ok(())
 }
 
-/// TRUNCATE: an empty table with a new id takes its place.
+/// Executes TRUNCATE by replacing the table with an empty one under a new ID.
 pub fn truncate(owned: &Owned, ctx: &StatementContext) {
     let (database, old) = owned;
     let (id, create_time_ms): (TableId, i64) = (ctx.temporary.new_id(), now_ms());

@@ -1,4 +1,4 @@
-//! CREATE TABLE against what a real MySQL prints and refuses.
+//! Compares CREATE TABLE with the output and errors of a real MySQL server.
 
 use rutile_expr::types::Collation;
 use rutile_expr::{EvalContext, SqlMode};
@@ -21,17 +21,17 @@ fn build(sql: &str) -> Result<TableInfo> {
     }
 }
 
-/// Blocks of a statement and what SHOW CREATE TABLE prints, with an empty line between.
+/// The test data has blocks of a statement and its SHOW CREATE TABLE output, separated by empty lines.
 #[test]
 fn shows_tables_as_mysql_does() {
     for block in include_str!("testdata/create_table.txt").split("\n\n") {
-        let (sql, expected) = block.trim_end().split_once('\n').expect("a statement and its answer");
+        let (sql, expected) = block.trim_end().split_once('\n').expect("a statement and its expected output");
         let table = build(sql).unwrap_or_else(|error| panic!("{sql}\n{error}"));
         assert_eq!(show_create::table("d", &table, table.auto_increment), expected, "{sql}");
     }
 }
 
-/// Pairs of lines: a statement, and the error's number and text.
+/// The test data has pairs of lines: a statement, and its error number and message.
 #[test]
 fn refuses_tables_as_mysql_does() {
     let mut lines = include_str!("testdata/refused.txt").lines();
@@ -48,14 +48,13 @@ fn refuses_tables_as_mysql_does() {
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
-/// A table survives being stored.
 #[test]
 fn stored_form_gives_the_table_back() {
     for block in include_str!("testdata/create_table.txt").split("\n\n") {
         let sql = block.lines().next().expect("a statement");
         let table = build(sql).unwrap_or_else(|error| panic!("{sql}\n{error}"));
-        let text = serde_json::to_string(&table).expect("a table can be written");
-        assert_eq!(serde_json::from_str::<TableInfo>(&text).expect("and read"), table, "{sql}");
+        let text = serde_json::to_string(&table).expect("table serializes");
+        assert_eq!(serde_json::from_str::<TableInfo>(&text).expect("table deserializes"), table, "{sql}");
     }
 }
 
@@ -69,10 +68,10 @@ fn long_comments_are_cut_off_or_refused() {
     let strict = comment::fit(&mut table.clone(), &eval(SqlMode::STRICT_TRANS_TABLES));
     assert_eq!(strict.map_err(|error| error.code()), Err(1628));
     let lenient = eval(SqlMode::default());
-    // A definition is made twice for some statements.
+    // Some statements build their definition twice.
     for _ in 0..2 {
         let mut table = table.clone();
-        comment::fit(&mut table, &lenient).expect("a comment to be cut off");
+        comment::fit(&mut table, &lenient).expect("comment is truncated");
         let lengths = [&table.comment, &table.columns[0].comment].map(|comment| comment.chars().count());
         assert_eq!(lengths, [2048, 1024]);
     }

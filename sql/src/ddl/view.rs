@@ -25,21 +25,26 @@ use super::definition::create_table;
 use super::drop::missing;
 use super::{access_denied, database_name, job, note, writable_database};
 
-/// Those stay as they are.
+/// Returns whether this is a built-in view, which cannot be changed.
 fn is_system_view(view: &TableInfo) -> bool {
     view.id.0 < 0 && view.kind == TableKind::View
 }
 
-/// Characters of a column's name.
+/// Maximum length of a column name in characters.
 const NAME_LENGTH_MAX: usize = 64;
 
-/// Makes a view, or makes it anew.
+/// Executes CREATE [OR REPLACE] VIEW or ALTER VIEW.
+///
+/// # Errors
+///
+/// Fails if the name conflicts with an existing object, the view to alter is missing, or the query is invalid
+/// in a view.
 pub async fn create(create: &CreateView, ctx: &StatementContext, catalog: &Catalog) -> Result<()> {
     let database = database_name(&create.name, ctx)?;
     let name = &create.name.name;
     create_table::check_table_name(name)?;
     if ctx.schema.table(&database, name).is_some_and(|view| is_system_view(view)) {
-        // A dump of all databases brings its own.
+        // A full dump contains the system views, so they are skipped with a note.
         note(ctx, &access_denied(&database));
         return Ok(());
     }
@@ -72,7 +77,7 @@ pub async fn create(create: &CreateView, ctx: &StatementContext, catalog: &Catal
     Ok(())
 }
 
-/// What is in the way; `Some` if it stays and that is to be noted.
+/// Checks for a conflicting object. Returns the note to report if IF NOT EXISTS leaves it in place.
 fn existing(old: Option<&Arc<TableInfo>>, create: &CreateView, database: &str) -> Result<Option<Error>> {
     let name = &create.name.name;
     let exists = || Error::TableExists { table: name.clone() };
@@ -90,7 +95,7 @@ fn existing(old: Option<&Arc<TableInfo>>, create: &CreateView, database: &str) -
     }
 }
 
-/// The view as the catalog keeps it, without an id.
+/// Builds the view's catalog definition, without an ID.
 fn build(create: &CreateView, own: Option<TableId>, ctx: &StatementContext) -> Result<TableInfo> {
     let mut query = create.query.clone();
     write_out_tables(&mut query);
@@ -180,7 +185,8 @@ fn build(create: &CreateView, own: Option<TableId>, ctx: &StatementContext) -> R
     })
 }
 
-/// Whether information_schema calls a view updatable: each of its rows is a row of a table, and one of its columns a column.
+/// Returns whether `information_schema` reports the view as updatable: its rows map to table rows, and at
+/// least one column is a table column.
 fn is_updatable(query: &Query, found: &ViewQuery, schema: &InfoSchema, algorithm: ViewAlgorithm) -> bool {
     let of_table = |column: &OutputColumn| {
         let table = schema.table(&column.db, &column.org_table);
@@ -197,7 +203,7 @@ fn client_charset(ctx: &StatementContext) -> Result<String> {
     Ok(charset.as_str().unwrap_or("utf8mb4").to_owned())
 }
 
-/// A view's column: with the default and the comment of the table's column it shows.
+/// Builds a view column, inheriting the default and comment of the underlying table column.
 fn column_info(place: usize, name: &str, column: &OutputColumn, schema: &InfoSchema) -> ColumnInfo {
     let source = schema.table(&column.db, &column.org_table);
     let source = source.and_then(|table| Some(table.column(&column.org_name)?.1));
@@ -227,7 +233,7 @@ fn column_info(place: usize, name: &str, column: &OutputColumn, schema: &InfoSch
     }
 }
 
-/// `TABLE t` as a SELECT.
+/// Rewrites `TABLE t` as `SELECT * FROM t`.
 fn write_out_tables(query: &mut Query) {
     fn in_body(body: &mut SetExpr) {
         match body {
@@ -255,7 +261,7 @@ fn write_out_tables(query: &mut Query) {
     in_body(&mut query.body);
 }
 
-/// The titles of the query's columns; `unique`: those that were not written give way to others.
+/// Returns the names of the query's columns. With `unique`, duplicate generated names are renamed.
 fn titles(query: &Query, found: &ViewQuery, unique: bool) -> Result<Vec<Ident>> {
     let written = written(&query.body, found);
     let derived = |place: usize| written.get(place).is_some_and(|(_, derived)| *derived);
@@ -295,7 +301,7 @@ fn titles(query: &Query, found: &ViewQuery, unique: bool) -> Result<Vec<Ident>> 
     Ok(titles)
 }
 
-/// The titles in a select list, and whether each was made of an expression's text.
+/// Returns the column names of a select list, and whether each was generated from an expression's text.
 fn written(body: &SetExpr, found: &ViewQuery) -> Vec<(Ident, bool)> {
     match body {
         SetExpr::Select(select) => {
@@ -319,7 +325,11 @@ fn written(body: &SetExpr, found: &ViewQuery) -> Vec<(Ident, bool)> {
     }
 }
 
-/// Gives views the columns that their queries have now, after tables or views behind them have changed.
+/// Updates the columns of views whose underlying tables or views have changed.
+///
+/// # Errors
+///
+/// Fails if the catalog change cannot be committed.
 pub async fn refresh(ctx: &StatementContext, catalog: &Catalog) -> Result<()> {
     let mut changed: Vec<(DatabaseId, Arc<TableInfo>)> = Vec::new();
     for (database, table) in ctx.schema.all_tables() {
@@ -330,7 +340,7 @@ pub async fn refresh(ctx: &StatementContext, catalog: &Catalog) -> Result<()> {
         if !view.tables.iter().any(is_newer) {
             continue;
         }
-        // One that lacks something stays as it was until somebody reads it.
+        // A view with a missing dependency is left unchanged; the error is reported when it is read.
         let names = BindContext { statement: ctx, param_types: &[] };
         let Ok(columns) = binder::view_columns(&database.name, table, names) else { continue };
         let columns = table.columns.iter().zip(&columns).enumerate();
@@ -345,7 +355,7 @@ pub async fn refresh(ctx: &StatementContext, catalog: &Catalog) -> Result<()> {
     }
     catalog
         .change(|schema, _| {
-            // Whoever has changed the schema since looks at the views himself.
+            // If the schema has changed since, that change refreshes the views itself.
             let is_current = schema.version() == ctx.schema.version();
             let changes =
                 changed.iter().map(|(database, view)| Change::PutTable(*database, Arc::clone(view)));
@@ -355,7 +365,11 @@ pub async fn refresh(ctx: &StatementContext, catalog: &Catalog) -> Result<()> {
     Ok(())
 }
 
-/// Drops all of the views or, if one is missing, none.
+/// Executes DROP VIEW atomically: if any view is missing, none is dropped.
+///
+/// # Errors
+///
+/// Returns `BadDb`, `BadTable` or `WrongObject` without IF EXISTS, or fails for a system table.
 pub async fn drop(drop: &DropTable, ctx: &StatementContext, catalog: &Catalog) -> Result<()> {
     let names = drop.names.iter().map(|name| Ok((database_name(name, ctx)?, name.name.clone())));
     let names: Vec<(String, String)> = names.collect::<Result<_>>()?;

@@ -1,5 +1,5 @@
-//! What accounts with limits have used of this server, and how often somebody has failed to log in to them. Each server counts for
-//! itself, and from the beginning when it starts.
+//! Account resource limits and failed-login tracking. Counters are local to each server and are reset when it
+//! restarts.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -12,32 +12,32 @@ use rutile_error::{Error, Result};
 const HOUR: Duration = Duration::from_secs(3600);
 const DAY: Duration = Duration::from_secs(86_400);
 
-/// What accounts have used of this server.
+/// Resource usage and failed logins of all accounts on this server.
 #[derive(Default)]
 pub struct AccountUse {
     counted: DashMap<AccountName, Counted>,
     failures: DashMap<AccountName, Failures>,
 }
 
-/// What one account has used.
+/// Resource usage of one account.
 struct Counted {
     connections: u64,
-    /// When the present hour began.
+    /// Start of the current one-hour window.
     hour: Instant,
     questions: u64,
     updates: u64,
     logins: u64,
 }
 
-/// Wrong passwords in a row.
+/// Consecutive failed logins of one account.
 struct Failures {
-    /// Whoever changes the account lifts the block.
+    /// The account definition at the time of the failures. Altering the account unblocks it.
     account: Arc<Account>,
     count: u64,
     last: Instant,
 }
 
-/// A connection of an account whose connections are counted.
+/// Counts a connection against its account's limit until it is dropped.
 pub struct CountedConnection {
     all: Arc<AccountUse>,
     account: AccountName,
@@ -51,7 +51,7 @@ impl Drop for CountedConnection {
     }
 }
 
-/// Counts one more, unless that is more than the limit.
+/// Increments `counter`, or fails with error 1226 if it has reached `max`. A `max` of 0 means unlimited.
 fn count(counter: &mut u64, max: u64, user: &str, resource: &str) -> Result<()> {
     if max > 0 && *counter >= max {
         return Err(Error::UserLimitReached { user: user.to_owned(), resource: resource.to_owned(), max });
@@ -70,7 +70,11 @@ impl AccountUse {
         act(&mut counted)
     }
 
-    /// Somebody logs in to an account with limits.
+    /// Counts a login. Returns a guard if the account has resource limits.
+    ///
+    /// # Errors
+    ///
+    /// Fails with error 1226 if `max_connections_per_hour` or `max_user_connections` is exceeded.
     pub fn connect(self: &Arc<Self>, account: &Account, now: Instant) -> Result<Option<CountedConnection>> {
         let (name, terms) = (&account.name, &account.terms);
         if !terms.has_limits() {
@@ -84,7 +88,11 @@ impl AccountUse {
         Ok(Some(CountedConnection { all: Arc::clone(self), account: name.clone() }))
     }
 
-    /// A statement begins.
+    /// Counts a statement against the account's hourly limits.
+    ///
+    /// # Errors
+    ///
+    /// Fails with error 1226 if `max_questions` or `max_updates` is exceeded.
     pub fn ask(&self, name: &AccountName, terms: &Terms, changes_rows: bool, now: Instant) -> Result<()> {
         self.with(name, now, |counted| {
             count(&mut counted.questions, terms.queries_per_hour, &name.user, "max_questions")?;
@@ -95,7 +103,11 @@ impl AccountUse {
         })
     }
 
-    /// Refuses an account that is blocked after too many wrong passwords.
+    /// Checks that the account is not blocked after too many failed logins.
+    ///
+    /// # Errors
+    ///
+    /// Fails with error 3955 while the account is blocked.
     pub fn check_blocked(&self, account: &Arc<Account>, host: &str, now: Instant) -> Result<()> {
         let terms = &account.terms;
         if terms.failed_logins == 0 || terms.lock_days == 0 {
@@ -120,7 +132,7 @@ impl AccountUse {
         })
     }
 
-    /// Somebody has proven the password, or failed to.
+    /// Records the result of a password check.
     pub fn tried(&self, account: &Arc<Account>, succeeded: bool, now: Instant) {
         if account.terms.failed_logins == 0 {
             return;

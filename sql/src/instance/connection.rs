@@ -19,18 +19,19 @@ use rutile_planner::context::Process;
 use rutile_planner::context::StatementTxn;
 use rutile_planner::plan::Plan;
 
-/// One connection as the others see it.
+/// A connection's entry in the registry, through which other sessions inspect or kill it.
 pub struct Connection {
-    /// `CONNECTION_ID()`
+    /// Value of `CONNECTION_ID()`.
     pub id: u64,
     /// `host:port` of the client.
     pub host: String,
-    /// Ends the connection.
+    /// Cancelled to close the connection.
     pub ended: CancellationToken,
-    /// What evaluation polls.
+    /// Kill flag that expression evaluation polls.
     pub killed: Arc<AtomicBool>,
+    /// Execution stage of the running statement, shown in the process list.
     pub stage: Arc<Stage>,
-    /// The client has gone, or the server is going.
+    /// The client disconnected or the server is shutting down.
     pub(crate) lost: AtomicBool,
     pub(crate) now: Mutex<Now>,
 }
@@ -41,14 +42,14 @@ pub(crate) struct Now {
     pub(crate) command: &'static str,
     pub(crate) since: Instant,
     pub(crate) statement: Option<Bytes>,
-    /// Of the running statement, once it has one.
+    /// Plan of the running statement, once it has one.
     pub(crate) plan: Option<Arc<Plan>>,
     pub(crate) cancel: CancellationToken,
     pub(crate) transaction: Weak<OnceCell<Transaction>>,
 }
 
 impl Connection {
-    /// A statement begins; answers what KILL QUERY will set.
+    /// Marks the start of a statement. Returns the token that KILL QUERY cancels.
     pub fn begin(&self, command: &'static str, statement: Option<Bytes>) -> CancellationToken {
         let mut now = self.now.lock();
         now.command = command;
@@ -61,7 +62,7 @@ impl Connection {
         now.cancel.clone()
     }
 
-    /// The running statement has got its plan.
+    /// Records the plan and transaction of the running statement.
     pub fn set_plan(&self, plan: Arc<Plan>, txn: &StatementTxn) {
         let mut now = self.now.lock();
         (now.plan, now.transaction) = (Some(plan), txn.watched());
@@ -72,13 +73,13 @@ impl Connection {
         self.now.lock().plan.clone()
     }
 
-    /// The running statement as it was written.
+    /// Returns the SQL text of the running statement.
     pub fn statement(&self) -> Option<String> {
         let now = self.now.lock();
         now.statement.as_ref().map(|text| String::from_utf8_lossy(text).into_owned())
     }
 
-    /// The statement ended. Answers how long it took, and its plan.
+    /// Marks the end of a statement. Returns its duration and its plan.
     pub fn end(&self, at: Instant) -> (Duration, Option<Arc<Plan>>) {
         let mut now = self.now.lock();
         now.command = "Sleep";
@@ -87,17 +88,17 @@ impl Connection {
         (at.saturating_duration_since(begun), now.plan.take())
     }
 
-    /// Somebody logged in.
+    /// Records the user name after login.
     pub fn set_user(&self, user: &str) {
         self.now.lock().user = user.to_owned();
     }
 
-    /// The current database changed.
+    /// Records the current database.
     pub fn set_database(&self, database: Option<&str>) {
         self.now.lock().database = database.map(str::to_owned);
     }
 
-    /// The account's name.
+    /// Returns the account's user name.
     pub fn user(&self) -> String {
         self.now.lock().user.clone()
     }
@@ -111,13 +112,14 @@ impl Connection {
         }
     }
 
-    /// Nobody waits for the running statement any more.
+    /// Marks the client as disconnected and stops the running statement.
     pub fn lose_client(&self) {
         self.lost.store(true, Ordering::Relaxed);
         self.kill_query();
     }
 
-    /// Whether its statement was stopped only because nobody waits for it.
+    /// Returns whether the statement was stopped because the client disconnected or the server is shutting
+    /// down.
     pub fn is_lost(&self) -> bool {
         self.lost.load(Ordering::Relaxed)
     }
@@ -128,7 +130,7 @@ impl Connection {
         self.ended.cancel();
     }
 
-    /// Whether a statement runs.
+    /// Returns whether a statement is running.
     pub fn is_busy(&self) -> bool {
         self.now.lock().command != "Sleep"
     }

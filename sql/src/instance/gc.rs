@@ -1,11 +1,16 @@
-//! Garbage collection as a SQL server takes part in it. Old versions are kept for the life time, and longer while a
-//! transaction or statement of any SQL server still reads them.
+//! MVCC garbage collection worker of a SQL server (TiDB's `gc_worker`). Old versions are retained for the GC
+//! life time, and longer while a transaction or statement on any SQL server still reads them.
 //!
-//! Every server tells the placement driver, again and again, the oldest timestamp that it reads at (a service safe point
-//! with a time to live: it ends with the server). One of them leads (`Catalog::leads`): it picks a safe
-//! point one life time ago, lowered to the smallest of the services, finishes what is left of transactions that began
-//! before it, and moves the GC safe point there. The stores then remove what nobody can read, and the leader the data of tables that
-//! were dropped before.
+//! Every server periodically reports its oldest read timestamp to PD as a service safe point. The service
+//! safe point has a TTL, so it expires if the server dies. One server is the leader (`Catalog::leads`). In
+//! each round it:
+//!
+//! 1. Picks a safe point one life time in the past, lowered to the minimum service safe point.
+//! 2. Resolves the locks of transactions that started before it.
+//! 3. Advances the GC safe point.
+//!
+//! The stores then remove the versions that can no longer be read, and the leader deletes the data of tables
+//! dropped before the safe point.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,25 +23,26 @@ use rutile_catalog::{Catalog, gc};
 use rutile_error::Result;
 use rutile_error::panic::contained;
 
-/// What the leader registers as, so that no service comes to stand below the safe point it works towards.
+/// Service id under which the leader registers its target, so that no service can register a safe point below
+/// it.
 const LEADER_SERVICE: &str = "gc_worker";
 const TICK_MIN: Duration = Duration::from_millis(100);
 const TICK_MAX: Duration = Duration::from_secs(60);
-/// Ticks that a life time has, within the bounds above.
+/// Number of ticks per GC life time. The tick is clamped to `TICK_MIN..=TICK_MAX`.
 const TICKS_PER_LIFE_TIME: u32 = 10;
-/// Ticks that a service safe point outlives its last renewal.
+/// TTL of a service safe point, in ticks.
 const TICKS_OF_GRACE: u32 = 4;
-/// Time the last call takes, at most, when the server stops.
+/// Timeout for removing the service safe point when the server stops.
 const FAREWELL: Duration = Duration::from_secs(1);
 
-/// One server's part in garbage collection.
+/// The garbage collection worker of one server.
 pub(crate) struct Collector {
     client: Client,
     catalog: Arc<Catalog>,
     life_time: Duration,
     tick: Duration,
     id: u64,
-    /// When this server last led a collection, in milliseconds of timestamp time.
+    /// Physical time of the last GC round that this server led, in milliseconds.
     collected_ms: u64,
 }
 
@@ -47,7 +53,7 @@ impl Collector {
         Collector { client, catalog, life_time, tick, id: rand::rng().random(), collected_ms: 0 }
     }
 
-    /// Works until the server stops.
+    /// Runs until the server stops.
     pub async fn run(mut self, stop: CancellationToken) {
         loop {
             tokio::select! {
@@ -58,7 +64,7 @@ impl Collector {
                 () = stop.cancelled() => break,
                 done = contained("garbage collection", self.turn()) => {
                     if let Err(error) = done {
-                        tracing::info!(%error, "garbage collection waits for its next turn");
+                        tracing::info!(%error, "garbage collection failed; retrying at the next tick");
                     }
                 }
             }
@@ -79,7 +85,7 @@ impl Collector {
             self.collected_ms = now.physical_ms();
             let safe_point = self.client.pd().gc_safe_point().await?;
             if let Err(error) = gc::remove(&self.catalog, safe_point).await {
-                tracing::warn!(%error, "data of dropped tables stays until the next round");
+                tracing::warn!(%error, "failed to delete data of dropped tables; retrying in the next round");
             }
         }
         Ok(())
@@ -93,7 +99,8 @@ impl Collector {
         (self.tick * TICKS_OF_GRACE).as_millis() as u64
     }
 
-    /// Holds the safe point at what is open here. Nobody moves it past `target`, so there is no need to promise more.
+    /// Sets this server's service safe point to its oldest open timestamp. It is capped at `target`, since
+    /// the GC safe point never advances beyond that.
     async fn hold(&self, target: Timestamp) -> Result<()> {
         let safe_point = self.client.oldest_open_ts().map_or(target, |oldest| oldest.min(target));
         let ttl_s = self.grace_ms().div_ceil(1000).max(2) as i64;
@@ -101,7 +108,7 @@ impl Collector {
         Ok(())
     }
 
-    /// Moves the GC safe point towards `target` as far as open transactions allow.
+    /// Advances the GC safe point towards `target` as far as open transactions allow.
     async fn collect(&self, target: Timestamp) -> Result<()> {
         let pd = self.client.pd();
         let allowed = pd.update_service_safe_point(LEADER_SERVICE, i64::MAX, target).await?.min(target);
@@ -111,7 +118,7 @@ impl Collector {
         let safe_point = self.client.finish_transactions(allowed).await?;
         if safe_point > pd.gc_safe_point().await? {
             pd.update_gc_safe_point(safe_point).await?;
-            tracing::debug!(%safe_point, "versions below the safe point are garbage");
+            tracing::debug!(%safe_point, "advanced the GC safe point");
         }
         Ok(())
     }

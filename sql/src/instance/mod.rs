@@ -1,5 +1,5 @@
-//! What all sessions of one SQL server share: the cluster's client, the catalog, global variables, accounts, and the
-//! register of connections for SHOW PROCESSLIST and KILL.
+//! State shared by all sessions of one SQL server: the KV client, the catalog, global variables, account
+//! limits, and the connection registry for SHOW PROCESSLIST and KILL.
 
 pub mod account_usage;
 pub mod connection;
@@ -36,57 +36,57 @@ use rutile_monitor::slow_log::SlowLog;
 use rutile_monitor::statements::Statements;
 use rutile_planner::context::Process;
 
-/// The MySQL version whose behaviour this server has, with our own behind it.
+/// Server version string: the compatible MySQL version followed by the Rutile version.
 pub const VERSION: &str = concat!("8.4.6-rutile-", env!("CARGO_PKG_VERSION"));
-/// `@@version_comment`
+/// Value of `@@version_comment`.
 pub const VERSION_COMMENT: &str = "Rutile, a distributed SQL database (Apache License 2.0)";
 
-/// What all sessions of one SQL server share.
+/// State shared by all sessions of one SQL server.
 pub struct Instance {
-    /// The cluster.
+    /// KV client for the cluster.
     pub client: Client,
-    /// Databases and tables, kept current.
+    /// Databases and tables, reloaded as the schema changes.
     pub catalog: Arc<Catalog>,
-    /// What is known of the tables' values.
+    /// Table statistics for the optimizer.
     pub statistics: Arc<Statistics>,
-    /// Plans of texts.
+    /// Non-prepared plan cache.
     pub texts: Arc<TextPlans>,
-    /// Settings given at start.
+    /// Startup configuration.
     pub config: Config,
-    /// What accounts with limits have used.
+    /// Resource usage of accounts that have limits.
     pub account_use: Arc<AccountUse>,
-    /// Counters of SHOW STATUS.
+    /// Counters for SHOW STATUS.
     pub counters: Counters,
-    /// What its statements have done, by digest.
+    /// Statement summaries by digest.
     pub statements: Arc<Statements>,
-    /// Which statistics plans have proven themselves by.
+    /// Plan baselines by digest.
     pub proofs: Proofs,
     /// The slow-query log.
     pub slow_log: Arc<SlowLog>,
-    /// Who has logged in, and who was allowed what.
+    /// Audit log of logins and privilege changes.
     pub audit: AuditLog,
-    /// What all statements may take together.
+    /// Memory quota shared by all statements.
     pub memory: Arc<Budget>,
     globals: RwLock<Arc<Values>>,
     connections: DashMap<u64, Arc<Connection>>,
     next_connection_id: AtomicU64,
     started: Instant,
-    /// Set when the server stops: no new statements.
+    /// Cancelled when the server stops. No new statements are accepted afterwards.
     pub shutdown: CancellationToken,
 }
 
-/// Counters of SHOW STATUS and `/metrics`.
+/// Counters for SHOW STATUS and `/metrics`.
 #[derive(Debug, Default)]
 pub struct Counters {
-    /// Connections ever made.
+    /// Total number of connection attempts.
     pub connections: AtomicU64,
-    /// Connections refused or broken before log-in.
+    /// Connections that were rejected or closed before login completed.
     pub aborted_connects: AtomicU64,
-    /// Statements the clients sent.
+    /// Statements received from clients.
     pub questions: AtomicU64,
     /// Statements that failed.
     pub errors: AtomicU64,
-    /// Prepared statements open at present.
+    /// Prepared statements that are currently open.
     pub prepared: AtomicU64,
     /// Rows sent.
     pub rows_sent: AtomicU64,
@@ -102,19 +102,19 @@ pub struct Counters {
     pub com_commit: AtomicU64,
     /// ROLLBACKs.
     pub com_rollback: AtomicU64,
-    /// Statements run again after a conflict.
+    /// Statements retried after a conflict.
     pub retries: AtomicU64,
 }
 
 impl Counters {
-    /// One more.
+    /// Increments a counter.
     pub fn count(counter: &AtomicU64) {
         counter.fetch_add(1, Ordering::Relaxed);
     }
 }
 
 impl Instance {
-    /// The shared state of a server over a cluster.
+    /// Creates the shared state of a server that is connected to a cluster.
     pub fn new(config: Config, client: Client, catalog: Arc<Catalog>) -> Arc<Instance> {
         let globals = start_values(&config);
         let instance = Arc::new(Instance {
@@ -137,7 +137,7 @@ impl Instance {
             shutdown: CancellationToken::new(),
         });
         if let Err(error) = instance.configure_slow_log() {
-            tracing::error!(%error, "the slow-query log cannot be written: see slow_query_log_file in the configuration");
+            tracing::error!(%error, "cannot write the slow-query log: check slow_query_log_file in the configuration");
         }
         instance
     }
@@ -147,7 +147,7 @@ impl Instance {
         self.globals.read().clone()
     }
 
-    /// When tables are analyzed without being asked for.
+    /// Returns the auto-analyze settings from the global variables.
     pub fn auto_analyze(&self) -> AutoAnalyze {
         let globals = self.globals();
         let value = |name: &str| {
@@ -170,14 +170,18 @@ impl Instance {
         Arc::make_mut(&mut globals).insert(name, value);
     }
 
-    /// Registers a new connection; error 1040 when there are too many.
+    /// Registers a new connection.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `TooManyConnections` (1040) if `max_connections` is exceeded.
     pub fn connect(&self, host: String) -> Result<Arc<Connection>> {
         let max = match self.globals.read().get("max_connections") {
             Some(value) => value.as_u64(),
             None => u64::from(self.config.max_connections),
         };
         Counters::count(&self.counters.connections);
-        // One is kept for whoever must clean up.
+        // One extra connection is reserved for an administrator.
         if self.connections.len() as u64 > max {
             return Err(Error::TooManyConnections);
         }
@@ -206,7 +210,7 @@ impl Instance {
         Ok(connection)
     }
 
-    /// Forgets a connection.
+    /// Removes a connection from the registry.
     pub fn disconnect(&self, id: u64) {
         self.connections.remove(&id);
     }
@@ -216,17 +220,17 @@ impl Instance {
         self.connections.get(&id).map(|entry| Arc::clone(&entry))
     }
 
-    /// How many connections there are.
+    /// Returns the number of connections.
     pub fn connection_count(&self) -> usize {
         self.connections.len()
     }
 
-    /// How many of them run a statement.
+    /// Returns the number of connections that are running a statement.
     pub fn running_count(&self) -> usize {
         self.connections.iter().filter(|entry| entry.is_busy()).count()
     }
 
-    /// Ends every connection, as the server stops.
+    /// Kills every connection at shutdown.
     pub fn kill_all(&self) {
         for entry in &self.connections {
             entry.lost.store(true, Ordering::Relaxed);
@@ -234,7 +238,7 @@ impl Instance {
         }
     }
 
-    /// SHOW PROCESSLIST, by id.
+    /// Returns the rows of SHOW PROCESSLIST, ordered by id.
     pub fn processes(&self) -> Vec<Process> {
         let mut processes: Vec<_> = self.connections.iter().map(|entry| entry.process()).collect();
         processes.sort_by_key(|process| process.id);
@@ -246,7 +250,7 @@ impl Instance {
         self.started.elapsed().as_secs()
     }
 
-    /// SHOW STATUS.
+    /// Returns the rows of SHOW STATUS.
     pub fn status(&self) -> Vec<(String, String)> {
         let get = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let counters = &self.counters;
@@ -309,17 +313,21 @@ fn start_values(config: &Config) -> Values {
     values
 }
 
-/// Microseconds since 1970, UTC.
+/// Returns the current time in microseconds since the Unix epoch.
 pub fn now_micros() -> i64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     i64::try_from(since.as_micros()).unwrap_or(i64::MAX)
 }
 
 impl Instance {
-    /// Tells the slow-query log what the variables say.
+    /// Configures the slow-query log from the global variables.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the log file cannot be opened.
     pub fn configure_slow_log(&self) -> std::io::Result<()> {
         let globals = self.globals();
-        let value = |name| value_in(&globals, lookup(name).expect("a name of the table"));
+        let value = |name| value_in(&globals, lookup(name).expect("variable is defined in the variable table"));
         let output = value("log_output");
         let logs_to = |place| output.as_str().split(',').any(|word| word == place);
         let none = logs_to("NONE");
@@ -338,9 +346,10 @@ impl Instance {
     }
 }
 
-/// What MySQL's begins with: tools skip it if it starts with the program's path and names a socket.
+/// Returns the header of MySQL's slow-query log. Tools skip it only if it starts with the program's path and
+/// names a socket.
 fn header(globals: &Values) -> String {
-    let value = |name| value_in(globals, lookup(name).expect("a name of the table")).show();
+    let value = |name| value_in(globals, lookup(name).expect("variable is defined in the variable table")).show();
     let program = std::env::current_exe().unwrap_or_else(|_| "/rutile".into());
     format!(
         "{}, Version: {} ({}). started with:\nTcp port: {}  Unix socket: none\nTime                 Id Command    Argument\n",

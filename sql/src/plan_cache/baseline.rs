@@ -10,14 +10,15 @@ use rutile_catalog::statistics::Basis;
 use rutile_planner::context::StatementContext;
 use rutile_planner::plan::Plan;
 
-/// Digests whose plans are watched at most.
+/// Maximum number of digests that have a baseline.
 const PROOFS_MAX: usize = 2000;
 
-/// Of one server: what is known of the plans of each digest, by database.
+/// The plan baselines of one server, by database and digest.
 pub struct Proofs {
     pub(crate) by_digest: Cache<(Option<String>, [u8; 32]), Watched>,
-    /// New plans that were slower, and those that were not.
+    /// Number of new plans that were rejected as slower.
     pub kept: AtomicU64,
+    /// Number of new plans that replaced the accepted plan.
     pub replaced: AtomicU64,
 }
 
@@ -29,34 +30,34 @@ impl Default for Proofs {
 
 pub(crate) type Watched = Arc<Mutex<Proof>>;
 
-/// Under which statistics the plans of a digest have proven themselves.
+/// The statistics that produce the accepted plans of one digest.
 pub(crate) struct Proof {
     pub(crate) basis: Basis,
-    /// Of the newest statistics that were looked at.
+    /// Generation of the latest statistics that were evaluated.
     pub(crate) generation: u64,
     pub(crate) verdict: Verdict,
 }
 
-/// What came of the newest statistics.
+/// The result of evaluating the latest statistics.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// They serve.
+    /// The latest statistics are accepted.
     Newest,
-    /// They lead to a plan that was not faster.
+    /// The latest statistics produced a plan that was not faster.
     Kept,
-    /// So many statements have got the same plan from both.
+    /// Undecided. Holds the number of statements for which the old and new statistics produced the same plan.
     Open(u32),
-    /// A new plan is being tried.
+    /// A new plan is being verified.
     Trying,
 }
 
 impl Proof {
-    /// The earlier statistics, if it is settled that they serve better than those of this generation.
+    /// Returns the baseline statistics if those of this generation have been rejected.
     pub(crate) fn kept(&self, generation: u64) -> Option<Basis> {
         (self.verdict == Verdict::Kept && self.generation == generation).then(|| self.basis.clone())
     }
 
-    /// The statistics that a statement is to be planned by, if not the newest.
+    /// Returns the statistics to plan the statement with, or `None` to use the latest.
     pub(crate) fn judge(&mut self, plan: &Plan, ctx: &StatementContext) -> Option<Basis> {
         let generation = ctx.statistics.generation();
         if self.generation != generation {

@@ -13,7 +13,7 @@ use rutile_planner::context::PlanSettings;
 use rutile_planner::context::StatementContext;
 use rutile_planner::plan::Plan;
 
-/// What a plan was made under; it serves only executions under the same.
+/// The conditions under which a plan was built. The plan can be reused only under the same conditions.
 #[derive(Debug, Clone, PartialEq)]
 pub struct PlanKey {
     /// The schema's version.
@@ -22,14 +22,14 @@ pub struct PlanKey {
     pub statistics: u64,
     /// The current database.
     pub database: Option<String>,
-    /// What it takes from the session's variables.
+    /// Session variables that affect planning.
     pub settings: Arc<PlanSettings>,
-    /// Whether a transaction is open: it decides where locks are taken.
+    /// True if a transaction is open, which determines where locks are taken.
     pub in_transaction: bool,
 }
 
 impl PlanKey {
-    /// What a plan made now is made under.
+    /// Returns the key for a plan built in `ctx`.
     pub fn of(ctx: &StatementContext, in_transaction: bool) -> PlanKey {
         PlanKey {
             schema_version: ctx.schema.version(),
@@ -40,14 +40,14 @@ impl PlanKey {
         }
     }
 
-    /// Whether a plan made under this key serves this execution.
+    /// Returns whether a plan built under this key is valid for this execution.
     pub fn holds(&self, ctx: &StatementContext, in_transaction: bool) -> bool {
         let versions = (ctx.schema.version(), ctx.statistics.generation());
         self.holds_under(versions, ctx.database.as_deref(), &ctx.settings.plan, in_transaction)
     }
 
-    /// As [`PlanKey::holds`], for an execution that has no context: under this version of the schema and generation of the
-    /// statistics.
+    /// Like `matches`, for an execution that has no context. Takes the schema version and statistics
+    /// generation directly.
     pub fn holds_under(
         &self,
         (schema_version, statistics): (i64, u64),
@@ -58,34 +58,33 @@ impl PlanKey {
         self.schema_version == schema_version
             && self.statistics == statistics
             && self.in_transaction == in_transaction
-            // A session's settings are the same as long as it sets no variable.
+            // The settings pointer stays the same until the session sets a variable.
             && (Arc::ptr_eq(&self.settings, settings) || self.settings == *settings)
             && self.database.as_deref() == database
     }
 }
 
-/// A plan kept for the next execution.
+/// A plan cached for later executions.
 pub struct CachedPlan {
-    /// What it was made under.
+    /// Conditions under which the plan was built.
     pub key: PlanKey,
-    /// The plan.
     pub plan: Arc<Plan>,
-    /// Its short path, if it has one.
+    /// Point-get fast path, if the plan has one.
     pub point: Option<Arc<PointRead>>,
 }
 
 impl CachedPlan {
-    /// Of a plan made now.
+    /// Creates a cache entry for a plan that was just built in `ctx`.
     pub fn new(plan: &Arc<Plan>, ctx: &StatementContext, in_transaction: bool) -> CachedPlan {
         let point = PointRead::of(plan).map(Arc::new);
         CachedPlan { key: PlanKey::of(ctx, in_transaction), plan: Arc::clone(plan), point }
     }
 }
 
-/// Texts remembered at most.
+/// Maximum number of cache entries.
 const TEXTS_MAX: usize = 2000;
 
-/// The texts of one server.
+/// The non-prepared plan cache of one server.
 pub struct TextPlans {
     pub(crate) cache: Cache<Vec<u8>, Arc<TextPlan>>,
 }
@@ -96,11 +95,12 @@ impl Default for TextPlans {
     }
 }
 
-/// What is remembered of a text.
+/// The cache entry for one normalized SQL text.
 pub enum TextPlan {
-    /// It came once.
+    /// The text has been seen once.
     Seen,
-    /// Its plan depends on its values, or it has none: not tried again under the same schema and statistics.
+    /// The plan depends on the literals, or the statement has no plan. It is not tried again until the schema
+    /// or statistics change.
     Refused {
         schema_version: i64,
         statistics: u64,
@@ -108,10 +108,10 @@ pub enum TextPlan {
     Ready(ReadyPlan),
 }
 
-/// A statement with parameters in place of its values.
+/// A parameterized statement and its cached plan.
 pub struct ReadyPlan {
     pub statement: Arc<Statement>,
     pub cached: CachedPlan,
-    /// Where its executions are added up.
+    /// Statement summary that accumulates the executions.
     pub summary: Arc<Summary>,
 }

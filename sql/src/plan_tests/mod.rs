@@ -1,5 +1,5 @@
-//! Plans of statements, as scripts: a statement, then what EXPLAIN prints of it or the error it gets. `UPDATE_GOLDENFILES=1` writes
-//! what the scripts answer now; read the diff.
+//! Golden tests for the planner. A script lists statements, each followed by its EXPLAIN output or error. Run
+//! with `UPDATE_GOLDENFILES=1` to rewrite the scripts, then review the diff.
 
 #[cfg(test)]
 mod planning_time;
@@ -24,7 +24,7 @@ pub(crate) fn parse(sql: &str) -> Result<(ast::Statement, usize)> {
     parse_first(sql.as_bytes(), ParseOptions::default()).map(|parsed| (parsed.statement, parsed.params))
 }
 
-/// One statement's answer.
+/// Returns the EXPLAIN output or error of one statement. CREATE TABLE adds to `tables` instead.
 pub(crate) fn answer(sql: &str, tables: &mut Vec<Arc<TableInfo>>) -> String {
     let (statement, params) = match parse(sql) {
         Ok(parsed) => parsed,
@@ -33,7 +33,7 @@ pub(crate) fn answer(sql: &str, tables: &mut Vec<Arc<TableInfo>>) -> String {
     let ctx = context(tables);
     if let ast::Statement::CreateTable(create) = &statement {
         let mut table =
-            crate::ddl::definition::create_table::build(create, Collation::DEFAULT, &ctx).expect("a table");
+            crate::ddl::definition::create_table::build(create, Collation::DEFAULT, &ctx).expect("valid table definition");
         table.id = TableId(100 + tables.len() as i64);
         tables.push(Arc::new(table));
         return String::new();
@@ -55,7 +55,7 @@ fn run(name: &str) {
     let path = Path::new(&std::env::var("CARGO_MANIFEST_DIR").expect("run by cargo"))
         .join("src/plan_tests/goldens")
         .join(name);
-    let script = std::fs::read_to_string(&path).expect("the script");
+    let script = std::fs::read_to_string(&path).expect("the script is readable");
     let mut tables = Vec::new();
     let mut out = String::new();
     for block in script.split("\n\n").map(str::trim).filter(|block| !block.is_empty()) {
@@ -73,7 +73,7 @@ fn run(name: &str) {
         std::fs::write(&path, out).expect("the script is writable");
         return;
     }
-    assert!(script == out, "{name} answers differently; UPDATE_GOLDENFILES=1 shows it as a diff:\n{out}");
+    assert!(script == out, "output differs from {name}; rerun with UPDATE_GOLDENFILES=1 to update it:\n{out}");
 }
 
 #[test]

@@ -1,4 +1,5 @@
-//! Planning ends soon, whatever the text. What goes wrong here takes hours or all memory, so that the limits can be generous.
+//! Tests that planning time stays bounded for pathological statements. A regression here takes hours or
+//! exhausts memory, so the time limit can be generous.
 
 use std::fmt::Write as _;
 use std::sync::mpsc;
@@ -11,7 +12,7 @@ use rutile_planner::binder::{BindContext, plan};
 
 const LIMIT: Duration = Duration::from_secs(10);
 
-/// What EXPLAIN says of the last of some statements.
+/// Plans the statements within the timeout and returns the EXPLAIN output of the last one.
 #[track_caller]
 fn planned(statements: Vec<String>) -> String {
     let (done, plan) = mpsc::sync_channel(1);
@@ -20,7 +21,7 @@ fn planned(statements: Vec<String>) -> String {
         let answers = statements.iter().map(|sql| answer(sql, &mut tables));
         done.send(answers.last().expect("a statement"))
     });
-    let plan = plan.recv_timeout(LIMIT).expect("a plan in time");
+    let plan = plan.recv_timeout(LIMIT).expect("planning finishes before the timeout");
     assert!(!plan.starts_with("ERROR"), "{plan}");
     plan
 }
@@ -29,7 +30,7 @@ fn table(name: &str) -> String {
     format!("CREATE TABLE {name} (id INT PRIMARY KEY, a INT, b INT, KEY (a))")
 }
 
-/// `first` with `count` more around it, each made of the one before.
+/// Wraps `first` in `count` levels of nesting, each built by `around` from the previous level.
 fn nested(first: &str, count: usize, around: impl Fn(usize, &str) -> String) -> String {
     (1..=count).fold(first.to_owned(), |inner, level| around(level, &inner))
 }
@@ -109,7 +110,7 @@ fn more_tables_than_a_join_has() {
     let mut tables = Vec::new();
     answer(&table("t"), &mut tables);
     assert!(answer(&sql, &mut tables).starts_with("ERROR 1116"));
-    // Of derived tables, whose joins are those of the query around them.
+    // The limit can be exceeded through derived tables, whose joins are merged into the outer query.
     let half = |from: usize| {
         let tables: Vec<String> = (from..from + 40).map(|place| format!("t t{place}")).collect();
         format!("SELECT t{from}.id FROM {}", tables.join(", "))
@@ -135,7 +136,7 @@ fn planning_stops_for_who_kills_it() {
     let bind = || {
         rutile_planner::binder::bind(&statement, params, BindContext { statement: &ctx, param_types: &[] })
     };
-    let bound = bind().expect("names that are known");
+    let bound = bind().expect("the query binds");
     ctx.cancel.cancel();
     assert_eq!(planned(), Some(Error::QueryInterrupted));
     let optimized = rutile_planner::optimizer::optimize(bound, &ctx.eval, &ctx.cancel);

@@ -1,5 +1,5 @@
-//! How clients prove passwords: pure functions over scrambles, and the cache and RSA key of `caching_sha2_password`. What is stored
-//! of a password is [`rutile_catalog::privilege::password`]'s.
+//! Password authentication: scramble verification, and the digest cache and RSA key of
+//! `caching_sha2_password`. Stored password hashes are in `privilege::password`.
 
 use std::sync::{Arc, OnceLock};
 
@@ -16,7 +16,7 @@ use rutile_error::{Error, Result};
 pub const NONCE_BYTES: usize = 20;
 const RSA_BITS: usize = 2048;
 
-/// The challenge of one connection: printable, so that no byte is NUL.
+/// Generates the challenge for one connection. Its bytes are printable, so none is NUL.
 pub fn random_nonce() -> [u8; NONCE_BYTES] {
     let mut nonce: [u8; NONCE_BYTES] = rand::random();
     for byte in &mut nonce {
@@ -58,27 +58,28 @@ pub fn caching_sha2_verify_fast(digest: &[u8; 32], nonce: &[u8], token: &[u8]) -
     same(&sha256(&[&stage1]), digest)
 }
 
-/// What all connections share of authentication.
+/// Authentication state shared by all connections.
 #[derive(Default)]
 pub struct AuthState {
-    /// Stored form → SHA256(SHA256(password)), once somebody has proven the password in full. A changed password has
-    /// another stored form, so nothing need be forgotten; the size is bounded by accounts that logged in.
+    /// Maps a stored hash to SHA256(SHA256(password)) after a full authentication. A changed password has a
+    /// different hash, so entries never need to be invalidated.
     digests: DashMap<Vec<u8>, [u8; 32]>,
     rsa: OnceLock<(RsaPrivateKey, String)>,
 }
 
-/// Digests kept at most; beyond, everybody proves the password in full once more.
+/// Maximum number of cached digests. When it is reached the cache is cleared, forcing full authentication.
 const DIGESTS_MAX: usize = 10_000;
 
 impl AuthState {
-    /// The fast path: `None` when the password must be proven in full.
+    /// Fast authentication from the cache. Returns `None` if full authentication is required.
     pub fn verify_cached(&self, stored: &[u8], nonce: &[u8], token: &[u8]) -> Option<bool> {
         let digest = self.digests.get(stored)?;
-        // A wrong token may also mean that another server changed nothing but the salt: prove in full.
+        // A mismatch is not conclusive, so fall back to full authentication.
         caching_sha2_verify_fast(&digest, nonce, token).then_some(true)
     }
 
-    /// Checks a clear password in full and remembers it for the fast path. Takes milliseconds of CPU.
+    /// Verifies a cleartext password and caches its digest for fast authentication. Takes milliseconds of CPU
+    /// time.
     pub fn verify_full(&self, stored: &[u8], password: &[u8]) -> bool {
         let matches = verify(stored, password);
         if matches {
@@ -90,7 +91,11 @@ impl AuthState {
         matches
     }
 
-    /// The public key in PEM; made on first use, which takes a while.
+    /// Returns the RSA public key in PEM format. The key pair is generated on first use, which is slow.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the key pair cannot be generated or encoded.
     pub fn public_key_pem(self: &Arc<Self>) -> Result<String> {
         Ok(self.rsa()?.1.clone())
     }
@@ -100,7 +105,7 @@ impl AuthState {
             return Ok(pair);
         }
         let private = RsaPrivateKey::new(&mut rsa::rand_core::OsRng, RSA_BITS)
-            .map_err(|e| Error::internal(format!("cannot make an RSA key: {e}")))?;
+            .map_err(|e| Error::internal(format!("cannot generate an RSA key: {e}")))?;
         let pem = private
             .to_public_key()
             .to_public_key_pem(LineEnding::LF)
@@ -108,7 +113,12 @@ impl AuthState {
         Ok(self.rsa.get_or_init(|| (private, pem)))
     }
 
-    /// The password out of what a client without TLS sends: RSA-OAEP of the password XOR the challenge.
+    /// Decrypts the password sent by a client without TLS: the password XOR the challenge, encrypted with
+    /// RSA-OAEP.
+    ///
+    /// # Errors
+    ///
+    /// Returns `MalformedPacket` if decryption fails.
     pub fn decrypt_password(&self, nonce: &[u8], encrypted: &[u8]) -> Result<Vec<u8>> {
         let plain =
             self.rsa()?.0.decrypt(Oaep::new::<Sha1>(), encrypted).map_err(|_| Error::MalformedPacket)?;

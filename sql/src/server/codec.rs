@@ -27,7 +27,7 @@ pub fn put_lenenc_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
-/// Reads a payload from front to back; running out of bytes is [`Error::MalformedPacket`].
+/// A sequential payload reader. Reading past the end returns `Error::MalformedPacket`.
 pub struct Reader<'a> {
     rest: &'a [u8],
 }
@@ -38,7 +38,7 @@ impl<'a> Reader<'a> {
         Reader { rest: payload }
     }
 
-    /// What has not been read yet.
+    /// Returns the unread bytes.
     pub fn rest(&self) -> &'a [u8] {
         self.rest
     }
@@ -48,41 +48,69 @@ impl<'a> Reader<'a> {
         self.rest.is_empty()
     }
 
-    /// The next `count` bytes.
+    /// Reads the next `count` bytes.
+    ///
+    /// # Errors
+    ///
+    /// Returns `MalformedPacket` if the payload is too short.
     pub fn bytes(&mut self, count: usize) -> Result<&'a [u8]> {
         let (head, rest) = self.rest.split_at_checked(count).ok_or(Error::MalformedPacket)?;
         self.rest = rest;
         Ok(head)
     }
 
-    /// A fixed number of bytes as an array.
+    /// Reads a fixed number of bytes as an array.
+    ///
+    /// # Errors
+    ///
+    /// Returns `MalformedPacket` if the payload is too short.
     pub fn array<const N: usize>(&mut self) -> Result<[u8; N]> {
         let (head, rest) = self.rest.split_first_chunk::<N>().ok_or(Error::MalformedPacket)?;
         self.rest = rest;
         Ok(*head)
     }
 
-    /// One byte.
+    /// Reads one byte.
+    ///
+    /// # Errors
+    ///
+    /// Returns `MalformedPacket` if the payload is too short.
     pub fn u8(&mut self) -> Result<u8> {
         Ok(self.array::<1>()?[0])
     }
 
-    /// Two bytes, little endian.
+    /// Reads a little-endian `u16`.
+    ///
+    /// # Errors
+    ///
+    /// Returns `MalformedPacket` if the payload is too short.
     pub fn u16(&mut self) -> Result<u16> {
         Ok(u16::from_le_bytes(self.array()?))
     }
 
-    /// Four bytes, little endian.
+    /// Reads a little-endian `u32`.
+    ///
+    /// # Errors
+    ///
+    /// Returns `MalformedPacket` if the payload is too short.
     pub fn u32(&mut self) -> Result<u32> {
         Ok(u32::from_le_bytes(self.array()?))
     }
 
-    /// Eight bytes, little endian.
+    /// Reads a little-endian `u64`.
+    ///
+    /// # Errors
+    ///
+    /// Returns `MalformedPacket` if the payload is too short.
     pub fn u64(&mut self) -> Result<u64> {
         Ok(u64::from_le_bytes(self.array()?))
     }
 
-    /// A length-encoded integer.
+    /// Reads a length-encoded integer.
+    ///
+    /// # Errors
+    ///
+    /// Returns `MalformedPacket` if the integer is truncated or has an invalid prefix.
     pub fn lenenc_int(&mut self) -> Result<u64> {
         match self.u8()? {
             value @ 0..=250 => Ok(u64::from(value)),
@@ -96,13 +124,21 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// A length-encoded string.
+    /// Reads a length-encoded string.
+    ///
+    /// # Errors
+    ///
+    /// Returns `MalformedPacket` if the string is truncated or has an invalid length.
     pub fn lenenc_bytes(&mut self) -> Result<&'a [u8]> {
         let length = usize::try_from(self.lenenc_int()?).map_err(|_| Error::MalformedPacket)?;
         self.bytes(length)
     }
 
-    /// A string up to the next NUL; the NUL is read, too.
+    /// Reads a NUL-terminated string and consumes the NUL.
+    ///
+    /// # Errors
+    ///
+    /// Returns `MalformedPacket` if there is no NUL.
     pub fn nul_bytes(&mut self) -> Result<&'a [u8]> {
         let end = memchr::memchr(0, self.rest).ok_or(Error::MalformedPacket)?;
         let head = self.bytes(end)?;
@@ -110,7 +146,7 @@ impl<'a> Reader<'a> {
         Ok(head)
     }
 
-    /// A string up to the next NUL or the end.
+    /// Reads a string up to the next NUL or the end of the payload.
     pub fn nul_or_rest(&mut self) -> &'a [u8] {
         self.nul_bytes().unwrap_or_else(|_| std::mem::take(&mut self.rest))
     }

@@ -1,4 +1,4 @@
-//! The commands of the protocol, each answered or refused by name.
+//! Dispatch of the MySQL protocol commands (`COM_*`).
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -43,7 +43,8 @@ const COM_RESET_CONNECTION: u8 = 31;
 type Outcome<T = Next> = std::result::Result<T, ConnectionError>;
 
 impl Conn {
-    /// Answers one command. What the client did wrong is told to it; an error here ends the connection.
+    /// Handles one command. Client errors are sent as ERR packets; an error returned from here closes the
+    /// connection.
     pub(super) async fn command(&mut self, payload: Bytes) -> Outcome {
         let Some(&command) = payload.first() else {
             self.error(&Error::MalformedPacket);
@@ -82,7 +83,7 @@ impl Conn {
         Ok(Next::Go)
     }
 
-    /// Commands answered with OK (some: EOF) or an error.
+    /// Handles the commands whose response is just OK, EOF or an error.
     async fn simple(&mut self, command: u8, body: &Bytes) -> Result<()> {
         match command {
             COM_PING => Ok(()),
@@ -133,7 +134,8 @@ impl Conn {
         write_error(&mut self.io, self.capabilities, error);
     }
 
-    /// A statement's text as UTF-8. What is no text in the client's character set stays as it is.
+    /// Converts statement text to UTF-8. Text that is invalid in the client's character set is left
+    /// unchanged.
     fn client_text(&self, text: Bytes) -> Bytes {
         let charset = self.session.settings().client_charset;
         if charset.is_utf8() || text.is_ascii() {
@@ -145,7 +147,7 @@ impl Conn {
         }
     }
 
-    /// COM_QUERY: one statement, or several where the client may send them.
+    /// Handles COM_QUERY: one statement, or several with `CLIENT_MULTI_STATEMENTS`.
     async fn query(&mut self, mut text: Bytes) -> Outcome<()> {
         let mut attributes = Arc::default();
         if self.capabilities.contains(CapabilityFlags::CLIENT_QUERY_ATTRIBUTES) {
@@ -199,7 +201,7 @@ impl Conn {
         }
     }
 
-    /// A text that need not be parsed.
+    /// Executes a hit in the non-prepared plan cache, without parsing the text.
     async fn planned_query(
         &mut self,
         hit: TextHit,
@@ -290,7 +292,7 @@ impl Conn {
         Ok((statement, request, cursor))
     }
 
-    /// COM_STMT_SEND_LONG_DATA has no answer; what is wrong with it is told at the next execution.
+    /// Handles COM_STMT_SEND_LONG_DATA. It has no response, so errors are reported by the next execution.
     fn long_data(&mut self, body: &Bytes) {
         let Ok((id, parameter, piece)) = decode_long_data(body) else { return };
         let limit = self.session.settings().max_allowed_packet as usize;
@@ -323,7 +325,7 @@ impl Conn {
         Ok(())
     }
 
-    /// COM_CHANGE_USER: the old session ends, whatever becomes of the new log-in.
+    /// Handles COM_CHANGE_USER. The old session ends whether or not the new login succeeds.
     async fn change_user(&mut self, body: &Bytes) -> Outcome {
         let changed = match ChangeUser::decode(body, self.capabilities) {
             Ok(change) => change_user(&self.shared, &mut self.io, change.response, &self.host).await,
@@ -367,7 +369,7 @@ impl Conn {
         self.io.write(text.as_bytes());
     }
 
-    /// COM_FIELD_LIST: the columns of a table, for clients that complete names.
+    /// Handles COM_FIELD_LIST, which clients use for name completion.
     fn field_list(&mut self, body: &Bytes) -> Result<()> {
         let name = String::from_utf8_lossy(Reader::new(body).nul_or_rest()).into_owned();
         let database = self.session.database().ok_or(Error::NoDatabase)?.to_owned();
@@ -388,14 +390,14 @@ impl Conn {
         Ok(())
     }
 
-    /// An OK, with the flag that tells of further results.
+    /// Sets `SERVER_MORE_RESULTS_EXISTS` in an OK packet.
     pub(super) fn with_more(mut ok: OkInfo, more: bool) -> OkInfo {
         ok.status.set(StatusFlags::SERVER_MORE_RESULTS_EXISTS, more);
         ok
     }
 }
 
-/// Error 1064 at a byte of the text.
+/// Returns a syntax error (1064) at byte offset `at`.
 fn syntax_error(text: &[u8], at: usize) -> Error {
     let near = String::from_utf8_lossy(&text[at..]).trim_start().chars().take(80).collect();
     Error::Parse { near, line: memchr::memchr_iter(b'\n', &text[..at]).count() + 1 }

@@ -1,4 +1,4 @@
-//! One connection: log-in, then commands until it ends.
+//! The lifecycle of a connection: login, then the command loop.
 
 use std::net::SocketAddr;
 use std::panic::AssertUnwindSafe;
@@ -24,30 +24,30 @@ use rutile_error::Error;
 use rutile_error::panic::raised;
 use rutile_planner::plan::SchemaRef;
 
-/// What the protocol keeps of a prepared statement between its commands.
+/// The protocol state of a prepared statement between commands.
 #[derive(Default)]
 pub(super) struct ClientStatement {
-    /// The types bound last.
+    /// The most recently bound parameter types.
     pub types: Bound,
-    /// Values sent ahead, by parameter.
+    /// Values sent with COM_STMT_SEND_LONG_DATA, by parameter.
     pub long_data: Vec<Option<Vec<u8>>>,
-    /// Why a value sent ahead cannot be used: told at the next execution.
+    /// An error from COM_STMT_SEND_LONG_DATA, reported by the next execution.
     pub long_data_error: Option<Error>,
-    /// Rows not fetched yet.
+    /// The open cursor, if any.
     pub cursor: Option<Cursor>,
 }
 
-/// An open cursor: rows computed and kept until fetched.
+/// An open cursor. Its rows are materialized until they are fetched.
 pub(super) struct Cursor {
     pub schema: SchemaRef,
     pub batches: Vec<RecordBatch>,
     /// The batch being sent and its next row.
     pub position: (usize, usize),
-    /// Their memory.
+    /// Memory reserved for the rows.
     pub _held: Reservation,
 }
 
-/// A connection after log-in.
+/// An authenticated connection.
 pub(super) struct Conn {
     pub shared: Arc<Shared>,
     pub io: PacketIo,
@@ -58,26 +58,26 @@ pub(super) struct Conn {
     pub statements: AHashMap<u32, ClientStatement>,
 }
 
-/// Whether a connection goes on after a command.
+/// Whether a connection continues after a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Next {
     Go,
     Stop,
 }
 
-/// Why a connection ends before the client says so.
+/// The reason that the server closes a connection.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ConnectionError {
     #[error(transparent)]
     Packet(#[from] PacketError),
     #[error(transparent)]
     Io(#[from] std::io::Error),
-    /// A fault of ours: what it left of the session is not to be used any more.
+    /// A command panicked, so the session's state can no longer be trusted.
     #[error("{0}")]
     Panicked(Error),
 }
 
-/// Serves one client until it goes.
+/// Serves one client until the connection closes.
 pub(super) async fn serve(shared: Arc<Shared>, stream: TcpStream, peer: SocketAddr) {
     let _ = stream.set_nodelay(true);
     let mut io = PacketIo::new(stream, LOGIN_PAYLOAD_BYTES_MAX);
@@ -157,11 +157,11 @@ impl Conn {
             self.io.flush().await?;
             return Ok(Next::Go);
         }
-        // On the heap: what a command needs, an idle connection must not hold.
+        // Box the future, so that idle connections do not hold the memory that a command needs.
         Box::pin(self.command(payload)).await
     }
 
-    /// Tells the client why the connection ends, where it can still be told.
+    /// Reports the error that closes the connection to the client, if that is still possible.
     async fn broken(&mut self, error: ConnectionError) {
         match error {
             ConnectionError::Packet(PacketError::TooLarge { .. }) => {

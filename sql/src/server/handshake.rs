@@ -1,4 +1,4 @@
-//! The opening of a connection: the server's greeting, the request for TLS, and the client's answer.
+//! Connection phase packets: the initial handshake, the SSL request and the handshake response.
 
 use mysql_common::constants::{CapabilityFlags, StatusFlags};
 
@@ -6,7 +6,7 @@ use super::auth::NONCE_BYTES;
 use super::codec::Reader;
 use rutile_error::{Error, Result};
 
-/// What this server can do, apart from TLS.
+/// The server's capabilities, apart from TLS.
 pub const SERVER_CAPABILITIES: CapabilityFlags = CapabilityFlags::from_bits_truncate(
     CapabilityFlags::CLIENT_LONG_PASSWORD.bits()
         | CapabilityFlags::CLIENT_FOUND_ROWS.bits()
@@ -34,10 +34,10 @@ pub const SERVER_CAPABILITIES: CapabilityFlags = CapabilityFlags::from_bits_trun
         | CapabilityFlags::CLIENT_QUERY_ATTRIBUTES.bits(),
 );
 
-/// The collation of the greeting: utf8mb4_0900_ai_ci.
+/// The collation in the initial handshake: `utf8mb4_0900_ai_ci`.
 const GREETING_COLLATION: u8 = 255;
 
-/// The payload of the greeting (protocol version 10).
+/// Encodes the initial handshake packet (protocol version 10).
 pub fn greeting(
     version: &str,
     connection_id: u64,
@@ -65,22 +65,22 @@ pub fn greeting(
     out
 }
 
-/// The client's answer to the greeting.
+/// The client's handshake response.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct HandshakeResponse {
-    /// What the client can do.
+    /// The client's capabilities.
     pub capabilities: CapabilityFlags,
-    /// Its collation's id.
+    /// ID of the client's collation.
     pub collation_id: u16,
-    /// Whether TLS comes next and this was all.
+    /// Whether this is an SSL request, in which case the remaining fields are empty.
     pub wants_tls: bool,
     /// Account name.
     pub user: String,
-    /// The proof of the password, for `plugin` and the greeting's challenge.
+    /// The authentication response, computed by `plugin` from the handshake's challenge.
     pub auth: Vec<u8>,
-    /// The database to begin with.
+    /// The initial database.
     pub database: Option<String>,
-    /// The method `auth` is for; absent from old clients.
+    /// The authentication plugin used for `auth`. Old clients omit it.
     pub plugin: Option<String>,
     /// Connection attributes: `_client_name`, `program_name` …
     pub attributes: Vec<(String, String)>,
@@ -91,7 +91,11 @@ fn text(bytes: &[u8]) -> String {
 }
 
 impl HandshakeResponse {
-    /// Decodes the client's answer, or its request for TLS, which is the answer's first 32 bytes.
+    /// Decodes a handshake response or an SSL request, which is its first 32 bytes.
+    ///
+    /// # Errors
+    ///
+    /// Returns `BadHandshake` for a client without protocol 4.1, or `MalformedPacket`.
     pub fn decode(payload: &[u8]) -> Result<HandshakeResponse> {
         let mut reader = Reader::new(payload);
         let capabilities = CapabilityFlags::from_bits_truncate(reader.u32()?);
@@ -149,12 +153,16 @@ fn read_attributes(reader: &mut Reader<'_>) -> Result<Vec<(String, String)>> {
 /// COM_CHANGE_USER's payload after its command byte.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct ChangeUser {
-    /// As in the handshake.
+    /// The same fields as in a handshake response.
     pub response: HandshakeResponse,
 }
 
 impl ChangeUser {
     /// Decodes the command; `capabilities` are those of the connection.
+    ///
+    /// # Errors
+    ///
+    /// Returns `MalformedPacket` if the payload is truncated.
     pub fn decode(payload: &[u8], capabilities: CapabilityFlags) -> Result<ChangeUser> {
         let mut reader = Reader::new(payload);
         let mut response = HandshakeResponse { capabilities, ..HandshakeResponse::default() };
@@ -179,7 +187,8 @@ impl ChangeUser {
 mod tests {
     use super::*;
 
-    /// What MySQL 8's client sends as root without a password to database `test`, attributes shortened.
+    /// The response of a MySQL 8 client for root without a password and database `test`, with shortened
+    /// attributes.
     fn sample() -> Vec<u8> {
         let capabilities = SERVER_CAPABILITIES.bits().to_le_bytes();
         let mut payload = capabilities.to_vec();

@@ -1,4 +1,4 @@
-//! Logging in: the greeting, TLS, and the authentication rounds, for a new connection and for COM_CHANGE_USER.
+//! Login: the handshake, TLS and the authentication exchange, for new connections and COM_CHANGE_USER.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -19,21 +19,21 @@ use rutile_catalog::privilege::{Account, AccountName, AuthPlugin, Tls};
 use rutile_error::{Error, Result};
 use rutile_monitor::audit::Event;
 
-/// What a client may send before it has logged in.
+/// Maximum payload size before authentication.
 pub const LOGIN_PAYLOAD_BYTES_MAX: usize = 128 << 10;
 const DEFAULT_PLUGIN: &str = "caching_sha2_password";
 /// AuthMoreData of caching_sha2_password.
 const FAST_OK: [u8; 2] = [1, 3];
 const FULL_NEEDED: [u8; 2] = [1, 4];
 const REQUEST_PUBLIC_KEY: u8 = 2;
-/// The same of sha256_password.
+/// The public key request of `sha256_password`.
 const REQUEST_PUBLIC_KEY_SHA256: u8 = 1;
 
-/// Why a log-in ended.
+/// The reason that a login failed.
 pub enum LoginError {
-    /// The client gets this error.
+    /// The login was rejected with this error, which is sent to the client.
     Refused(Error),
-    /// The client is gone.
+    /// The client disconnected or timed out.
     Gone,
 }
 
@@ -61,15 +61,19 @@ impl From<std::io::Error> for LoginError {
 
 /// A client that has logged in.
 pub struct LoggedIn {
-    /// What both sides can do.
+    /// The negotiated capabilities.
     pub capabilities: CapabilityFlags,
-    /// What the session needs.
+    /// The login details for the session.
     pub login: Login,
-    /// The database to begin with.
+    /// The initial database.
     pub database: Option<String>,
 }
 
-/// Greets a new client and lets it log in, within the time allowed.
+/// Performs the handshake and authentication within `connect_timeout`.
+///
+/// # Errors
+///
+/// Fails if the login is rejected, or the client disconnects or times out.
 pub async fn log_in(shared: &Shared, io: &mut PacketIo, id: u64, host: &str) -> Result<LoggedIn, LoginError> {
     let seconds = shared.instance.globals().get("connect_timeout").map_or(10, |value| value.as_u64());
     let login = log_in_untimed(shared, io, id, host);
@@ -128,8 +132,12 @@ fn logged_in(
     LoggedIn { capabilities, login, database: response.database }
 }
 
-/// COM_CHANGE_USER: another user on the same connection. The client's proof is for the challenge of its log-in, which is
-/// no longer known, so it is always asked again.
+/// Authenticates COM_CHANGE_USER. The client's response is for the original challenge, which is not retained,
+/// so a new challenge is always sent.
+///
+/// # Errors
+///
+/// Fails if the login is rejected or the client disconnects.
 pub async fn change_user(
     shared: &Shared,
     io: &mut PacketIo,
@@ -141,7 +149,7 @@ pub async fn change_user(
     Ok(logged_in(io, response, admitted, capabilities, host))
 }
 
-/// [`challenge`], and the audit log hears how it ends.
+/// Runs `challenge` and records the result in the audit log.
 async fn authenticate(
     shared: &Shared,
     io: &mut PacketIo,
@@ -159,7 +167,8 @@ async fn authenticate(
     admitted
 }
 
-/// Finds the account and has the client prove its password; `nonce` is the challenge that `response.auth` answers.
+/// Finds the account and verifies the client's password. `nonce` is the challenge that `response.auth`
+/// responds to.
 async fn challenge(
     shared: &Shared,
     io: &mut PacketIo,
@@ -177,7 +186,7 @@ async fn challenge(
         tracing::warn!(
             user = response.user,
             host,
-            "refused: without a password it may log in from this machine only"
+            "login rejected: an administrative account without a password may connect only from localhost"
         );
     }
     let found = found.filter(|account| accounts.admits(account, host));
@@ -186,7 +195,7 @@ async fn challenge(
         host: host.to_owned(),
         using_password: if proof.is_empty() || proof == [0] { "NO" } else { "YES" },
     };
-    // An unknown user goes through the same rounds as one with a password, and fails at their end.
+    // An unknown user goes through the same exchange as one with a password and fails only at the end.
     let unknown = || {
         let mut unknown = Account::new(AccountName::new(&response.user, host));
         unknown.auth = vec![b'*'];
@@ -220,15 +229,16 @@ async fn challenge(
     admit(shared, account, response, host, io.is_tls())
 }
 
-/// Who has come in.
+/// An authenticated account.
 struct Admitted {
     account: AccountName,
-    /// Nothing but to choose another password.
+    /// Whether the password has expired, so the session may only change it.
     must_change: bool,
     counted: Option<CountedConnection>,
 }
 
-/// Whoever has proven the password may still not come in.
+/// Applies the checks that follow password verification: account lock, TLS, password expiration and
+/// connection limits.
 fn admit(
     shared: &Shared,
     account: &Account,
@@ -255,7 +265,7 @@ fn admit(
     Ok(Admitted { account: account.name.clone(), must_change, counted })
 }
 
-/// Asks the client to use another method, with a new challenge.
+/// Sends an AuthSwitchRequest with a new challenge and reads the response.
 async fn switch(io: &mut PacketIo, plugin: AuthPlugin) -> Result<([u8; NONCE_BYTES], Bytes), LoginError> {
     let nonce = random_nonce();
     let out = io.begin_packet();
@@ -317,7 +327,7 @@ async fn prove_sha2(
     off_thread(move || account.proofs().any(|stored| auth.verify_full(stored, &answer))).await
 }
 
-/// The password that a client sends as it is, or encrypted where the connection is not.
+/// Returns the client's password, which is sent in cleartext over TLS and RSA-encrypted otherwise.
 async fn clear_password(
     shared: &Shared,
     io: &mut PacketIo,
@@ -344,12 +354,12 @@ async fn clear_password(
     Ok(answer)
 }
 
-/// Hashing and RSA take milliseconds: not on a thread that serves others.
+/// Runs hashing or RSA on a blocking thread, because it takes milliseconds.
 async fn off_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, LoginError> {
     tokio::task::spawn_blocking(work).await.map_err(|e| Error::internal(e.to_string()).into())
 }
 
-/// Tells a client why it is not let in.
+/// Sends a login error and closes the connection.
 pub async fn refuse(io: &mut PacketIo, error: &Error) {
     write_error(io, CapabilityFlags::CLIENT_PROTOCOL_41, error);
     let _ = io.flush().await;

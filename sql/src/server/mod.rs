@@ -1,7 +1,8 @@
-//! The MySQL protocol: listener, handshake, authentication, commands, result sets.
+//! The MySQL protocol server: listener, handshake, authentication, commands and result sets.
 //!
-//! One task per connection, one in buffer and one out buffer each; rows are encoded straight from Arrow columns into the out
-//! buffer, which is written once per answer. A connection that misbehaves ends alone.
+//! Each connection has one task, one input buffer and one output buffer. Rows are encoded directly from Arrow
+//! columns into the output buffer, which is flushed once per response. A failure in one connection does not
+//! affect the others.
 
 mod auth;
 mod codec;
@@ -41,12 +42,12 @@ use auth::AuthState;
 use rutile_catalog::Catalog;
 use rutile_catalog::statistics::worker::Worker;
 
-/// Why a server does not start: one line for the operator.
+/// A startup error, as a one-line message for the operator.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct StartError(pub String);
 
-/// What all connections of a server share.
+/// State shared by all connections of a server.
 pub(crate) struct Shared {
     instance: Arc<Instance>,
     tls: Option<TlsAcceptor>,
@@ -62,14 +63,19 @@ pub struct Server {
     connections: TaskTracker,
     collector: JoinHandle<()>,
     statistics: JoinHandle<()>,
-    /// Ends what runs until the last connection has ended.
+    /// Stops the background tasks that must run until the last connection has closed.
     ended: CancellationToken,
-    /// Root's, if it was made up just now.
+    /// The password generated for root at this startup, if any.
     root_password: Option<String>,
 }
 
 impl Server {
-    /// Loads the catalog, and serves.
+    /// Loads the catalog and starts serving.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the TLS or password configuration is invalid, or the cluster, catalog or statistics cannot be
+    /// read.
     pub async fn start(
         mut config: Config,
         client: Client,
@@ -84,10 +90,10 @@ impl Server {
         let release = client
             .learn_release()
             .await
-            .map_err(|e| StartError(format!("cannot ask for the stores: {e}")))?;
+            .map_err(|e| StartError(format!("cannot query the stores: {e}")))?;
         if release == Release::FOREIGN {
             tracing::info!(
-                "the stores are of another make: this server computes everything itself, and writes by transactions only"
+                "the stores are not Rutile stores: coprocessor pushdown and bulk load are disabled"
             );
         }
         let catalog = Catalog::start(client.clone()).await;
@@ -98,7 +104,7 @@ impl Server {
         let beyond = !local_addr.ip().to_canonical().is_loopback() && !instance.config.skip_grant_tables;
         let root_password = instance.secure_root(given_password, beyond).await;
         let root_password =
-            root_password.map_err(|e| StartError(format!("cannot give root a password: {e}")))?;
+            root_password.map_err(|e| StartError(format!("cannot set the root password: {e}")))?;
         let shared = Arc::new(Shared { instance, tls, auth: Arc::default() });
         let connections = TaskTracker::new();
         let tasks = vec![
@@ -129,22 +135,23 @@ impl Server {
         Ok(Server { shared, local_addr, tasks, connections, collector, statistics, ended, root_password })
     }
 
-    /// Where MySQL clients connect.
+    /// Returns the address on which MySQL clients connect.
     pub fn local_addr(&self) -> SocketAddr {
         self.local_addr
     }
 
-    /// Root's password, if it was made up when the server started: to be told once.
+    /// Returns the password generated for root at startup, if any. It should be shown to the operator once.
     pub fn root_password(&self) -> Option<&str> {
         self.root_password.as_deref()
     }
 
-    /// What its sessions share.
+    /// Returns the state shared by the server's sessions.
     pub fn instance(&self) -> &Arc<Instance> {
         &self.shared.instance
     }
 
-    /// Takes no new connections and statements, waits for the running ones up to the configured time, then ends them.
+    /// Shuts down gracefully: stops accepting connections and statements, waits for running statements up to
+    /// the configured timeout, then kills them.
     pub async fn shutdown(self) {
         let instance = &self.shared.instance;
         instance.shutdown.cancel();
@@ -154,7 +161,7 @@ impl Server {
         if tokio::time::timeout(patience, self.connections.wait()).await.is_err() {
             tracing::info!(
                 connections = instance.connection_count(),
-                "ending connections that are still busy"
+                "killing connections that are still busy"
             );
             instance.kill_all();
             let _ = tokio::time::timeout(Duration::from_secs(2), self.connections.wait()).await;
@@ -166,12 +173,12 @@ impl Server {
     }
 }
 
-/// What is new is used once the last member has been upgraded.
+/// Polls the cluster version, so that new features are enabled once the last node has been upgraded.
 async fn follow_release(client: Client) {
     loop {
         tokio::time::sleep(Duration::from_secs(10)).await;
         if let Err(error) = client.learn_release().await {
-            tracing::debug!(%error, "the cluster's release is taken for unchanged");
+            tracing::debug!(%error, "failed to refresh the cluster version");
         }
     }
 }
@@ -183,7 +190,7 @@ async fn accept(shared: Arc<Shared>, listener: TcpListener, connections: TaskTra
                 connections.spawn(connection::serve(Arc::clone(&shared), stream, peer));
             }
             Err(error) => {
-                // Out of file descriptors, most likely: wait for some to come back.
+                // Most likely out of file descriptors. Wait for some to be released.
                 tracing::warn!(%error, "cannot accept a connection");
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }

@@ -1,6 +1,8 @@
-//! Packets over a byte stream: `length (3 B, little endian) | sequence (1 B) | payload`, payloads of 2^24 - 1 bytes continued
-//! in the next packet. One in buffer and one out buffer per connection; nothing is written before [`PacketIo::flush`], except
-//! when the out buffer outgrows [`OUT_BYTES_MAX`].
+//! MySQL packet framing: `length (3 B, little endian) | sequence (1 B) | payload`. A payload of 2^24 - 1
+//! bytes continues in the next packet.
+//!
+//! Each connection has one input and one output buffer. Nothing is written before [`PacketIo::flush`], unless
+//! the output buffer exceeds [`OUT_BYTES_MAX`].
 
 use std::io;
 use std::time::Duration;
@@ -13,36 +15,36 @@ use tokio_rustls::server::TlsStream;
 
 /// The longest payload one packet carries; a packet of exactly this length is continued by the next.
 pub const PACKET_PAYLOAD_BYTES_MAX: usize = 0xff_ffff;
-/// The out buffer is written to the socket when it outgrows this in the middle of a result set.
+/// Size at which the output buffer is flushed in the middle of a result set.
 pub const OUT_BYTES_MAX: usize = 64 << 10;
-/// Buffers larger than this are given back when a command is done.
+/// Larger buffers are freed after each command.
 const IDLE_BUFFER_BYTES_MAX: usize = 16 << 10;
 const READ_BYTES: usize = 4 << 10;
-/// What is read of a refused packet, and for how long, before the connection is closed.
+/// Limits on the size and duration of draining a rejected packet before closing the connection.
 const DRAINED_BYTES_MAX: usize = 1 << 30;
 const DRAIN_TIME_MAX: Duration = Duration::from_secs(2);
 
-/// Why a connection cannot go on reading.
+/// An error while reading a packet.
 #[derive(Debug, thiserror::Error)]
 pub enum PacketError {
-    /// The client went away, or its stream broke.
+    /// The client disconnected or the stream failed.
     #[error("connection lost: {0}")]
     Io(#[from] io::Error),
-    /// The client sends more than it may; tell it, then close.
+    /// The packet exceeds the size limit. Report the error, then close the connection.
     #[error("packet of more than {limit_bytes} bytes")]
     TooLarge {
         /// The limit in force.
         limit_bytes: usize,
     },
-    /// The client's sequence numbers jump; tell it, then close.
+    /// The packet has the wrong sequence number. Report the error, then close the connection.
     #[error("packet with sequence {got} instead of {expected}")]
     OutOfOrder {
-        /// What we counted.
+        /// The expected sequence number.
         expected: u8,
-        /// What came.
+        /// The received sequence number.
         got: u8,
     },
-    /// Nothing came for the time the caller gave.
+    /// No packet arrived within the timeout.
     #[error("no packet within the time limit")]
     TimedOut,
 }
@@ -50,11 +52,11 @@ pub enum PacketError {
 enum Stream {
     Plain(TcpStream),
     Tls(Box<TlsStream<TcpStream>>),
-    /// While the stream is being turned into a TLS one.
+    /// A placeholder during the TLS upgrade.
     Moving,
 }
 
-/// The two buffers of a connection and the stream under them.
+/// A connection's stream with its input and output buffers.
 pub struct PacketIo {
     stream: Stream,
     input: BytesMut,
@@ -63,7 +65,7 @@ pub struct PacketIo {
     payload_bytes_max: usize,
     /// Where the packet being written starts in `out`.
     packet_start: usize,
-    /// The number of the answer's first packet, until something of it was sent.
+    /// The sequence number of the response's first packet, until part of the response has been sent.
     answer: Option<u8>,
 }
 
@@ -86,7 +88,7 @@ impl PacketIo {
         self.payload_bytes_max = bytes;
     }
 
-    /// A new command starts: numbering starts anew and outgrown buffers are given back.
+    /// Starts a new command: resets the sequence number and frees oversized buffers.
     pub fn begin_command(&mut self) {
         self.sequence = 0;
         if self.out.capacity() > IDLE_BUFFER_BYTES_MAX {
@@ -97,7 +99,11 @@ impl PacketIo {
         }
     }
 
-    /// Reads one payload, joining continued packets; gives up after `limit`. Not cancel-safe.
+    /// Like [`Self::read`], with a timeout. Not cancel-safe.
+    ///
+    /// # Errors
+    ///
+    /// Returns `TimedOut` after the timeout, or any error of [`Self::read`].
     pub async fn read_within(&mut self, limit: Duration) -> Result<Bytes, PacketError> {
         match tokio::time::timeout(limit, self.read()).await {
             Ok(result) => result,
@@ -106,6 +112,10 @@ impl PacketIo {
     }
 
     /// Reads one payload, joining continued packets. Not cancel-safe.
+    ///
+    /// # Errors
+    ///
+    /// Fails on an I/O error, an oversized payload or a wrong sequence number.
     pub async fn read(&mut self) -> Result<Bytes, PacketError> {
         let (first, mut more) = self.read_one(0).await?;
         if !more {
@@ -143,7 +153,7 @@ impl PacketIo {
     async fn fill(&mut self, bytes: usize) -> Result<(), PacketError> {
         while self.input.len() < bytes {
             let missing = bytes - self.input.len();
-            // What the client announces is not yet here: buffer space follows the data, doubling.
+            // Do not trust the announced length: grow the buffer by doubling as data arrives.
             self.input.reserve(missing.min(self.input.len().max(READ_BYTES)));
             let read = match &mut self.stream {
                 Stream::Plain(stream) => stream.read_buf(&mut self.input).await?,
@@ -179,7 +189,7 @@ impl PacketIo {
         self.sequence = self.sequence.wrapping_add(1);
     }
 
-    /// Makes room for the headers of a payload of several packets, from the last one on, so that nothing is held twice.
+    /// Splits a large payload into packets in place, working backwards to avoid a second copy.
     fn split_packet(&mut self, start: usize, length: usize) {
         // A payload that fills its last packet is followed by an empty one.
         let more = length / PACKET_PAYLOAD_BYTES_MAX;
@@ -196,18 +206,23 @@ impl PacketIo {
         self.sequence = self.sequence.wrapping_add((more + 1) as u8);
     }
 
-    /// Writes a payload held elsewhere as one packet.
+    /// Appends a payload as one packet.
     pub fn write(&mut self, payload: &[u8]) {
         self.begin_packet().extend_from_slice(payload);
         self.end_packet();
     }
 
-    /// Writes the out buffer to the socket if it has outgrown its bound.
+    /// Flushes the output buffer if it exceeds [`OUT_BYTES_MAX`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if writing to the socket fails.
     pub async fn flush_if_large(&mut self) -> io::Result<()> {
         if self.out.len() >= OUT_BYTES_MAX { self.flush().await } else { Ok(()) }
     }
 
-    /// Forgets the answer to the last packet, whole or half; `false` if the client has a part of it already.
+    /// Discards the buffered response to the last packet. Returns `false` if part of it has already been
+    /// sent.
     pub fn take_back_answer(&mut self) -> bool {
         self.out.clear();
         let Some(sequence) = self.answer else { return false };
@@ -215,7 +230,11 @@ impl PacketIo {
         true
     }
 
-    /// Writes the out buffer to the socket.
+    /// Writes the output buffer to the socket.
+    ///
+    /// # Errors
+    ///
+    /// Fails if writing to the socket fails.
     pub async fn flush(&mut self) -> io::Result<()> {
         if !self.out.is_empty() {
             self.answer = None;
@@ -232,7 +251,12 @@ impl PacketIo {
         Ok(())
     }
 
-    /// Goes on under TLS: what has been read past the request for it belongs to the TLS handshake, and nothing may be.
+    /// Upgrades the stream to TLS. The input buffer must be empty, because any bytes after the SSL request
+    /// belong to the TLS handshake.
+    ///
+    /// # Errors
+    ///
+    /// Fails if input is buffered, the stream already uses TLS, or the TLS handshake fails.
     pub async fn upgrade_to_tls(&mut self, acceptor: &TlsAcceptor) -> io::Result<()> {
         if !self.input.is_empty() {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "data before the TLS handshake"));
@@ -261,9 +285,9 @@ impl PacketIo {
         Some((version.to_owned(), cipher.replace("TLS13_", "TLS_")))
     }
 
-    /// Completes when the client has closed its end or the stream broke; never while it is there. Cancel-safe.
+    /// Completes when the client closes the connection or the stream fails. Cancel-safe.
     ///
-    /// Polled while a statement runs, so that the work of a vanished client ends.
+    /// It is polled while a statement runs, so that the statement can be cancelled if the client disconnects.
     pub async fn closed(&self) {
         let socket = match &self.stream {
             Stream::Plain(stream) => stream,
@@ -273,13 +297,13 @@ impl PacketIo {
         let mut byte = [0u8; 1];
         match socket.peek(&mut byte).await {
             Ok(0) | Err(_) => {}
-            // The next command is already here: the client lives.
+            // The next command has arrived, so the client is alive.
             Ok(_) => std::future::pending().await,
         }
     }
 
-    /// Reads and drops what the client still sends, within bounds, so that it gets to read our last words instead of a
-    /// reset.
+    /// Reads and discards a bounded amount of pending input, so that the client receives the final error
+    /// packet instead of a TCP reset.
     pub async fn drain(&mut self) {
         let drain = async {
             let mut left = DRAINED_BYTES_MAX;
@@ -300,7 +324,7 @@ impl PacketIo {
         let _ = tokio::time::timeout(DRAIN_TIME_MAX, drain).await;
     }
 
-    /// Says farewell to the stream.
+    /// Shuts down the stream.
     pub async fn shutdown(&mut self) {
         let _ = match &mut self.stream {
             Stream::Plain(stream) => stream.shutdown().await,

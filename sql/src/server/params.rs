@@ -1,5 +1,5 @@
-//! Parameters of COM_STMT_EXECUTE: the NULL bitmap, the types (kept from the last execution when the client does not
-//! repeat them), the values, and what came before as long data. Attributes of a query travel in the same form, with names.
+//! Decodes the parameters of COM_STMT_EXECUTE: the NULL bitmap, the types (reused from the previous execution
+//! if omitted), the values and long data. Query attributes use the same format, with names.
 
 use bytes::Bytes;
 use mysql_common::constants::ColumnType;
@@ -15,33 +15,39 @@ pub struct ParamType {
     unsigned: bool,
 }
 
-/// The types bound last.
+/// The most recently bound parameter types.
 #[derive(Debug, Default)]
 pub struct Bound {
     types: Vec<ParamType>,
-    /// Of what is an attribute; parameters have empty names.
+    /// Attribute names. Parameters have empty names.
     names: Vec<String>,
 }
 
-/// Attributes of a query: what the client says about it.
+/// Query attributes: named values that the client attaches to a statement.
 pub type Attributes = Vec<(String, Datum)>;
 
 /// COM_STMT_EXECUTE's flag for "the number of parameters follows".
 const PARAMETER_COUNT_AVAILABLE: u8 = 8;
 
-/// What COM_STMT_EXECUTE carries besides the statement's id.
+/// The contents of COM_STMT_EXECUTE after the statement ID.
 #[derive(Debug, PartialEq)]
 pub struct Execute {
-    /// Whether the client wants to fetch rows piece by piece.
+    /// Whether the client requests a cursor.
     pub cursor: bool,
     /// One value per parameter.
     pub params: Vec<Datum>,
-    /// What came behind them.
+    /// The query attributes that follow the parameters.
     pub attributes: Attributes,
 }
 
-/// Decodes the payload after the statement's id. `bound` holds the types bound last and receives new ones; a parameter with
-/// long data has no value in the payload. Texts are in `charset`. `with_attributes`: the client may send attributes behind the parameters.
+/// Decodes the payload after the statement ID. `bound` holds the previous types and is updated if new ones
+/// are sent. A parameter with long data has no value in the payload. Strings are in `charset`.
+/// `with_attributes` means that query attributes may follow the parameters.
+///
+/// # Errors
+///
+/// Returns `MalformedPacket` for a truncated or invalid payload, or `WrongArguments` for missing types or
+/// invalid values.
 pub fn decode_execute(
     payload: &[u8],
     count: usize,
@@ -66,7 +72,11 @@ pub fn decode_execute(
     Ok(Execute { cursor, params, attributes })
 }
 
-/// Takes a query's attributes off the payload of COM_QUERY, which begins with them if the client can send any.
+/// Decodes the query attributes at the start of a COM_QUERY payload and advances `payload` past them.
+///
+/// # Errors
+///
+/// Returns `MalformedPacket` or `WrongArguments` for invalid attributes.
 pub fn decode_attributes(payload: &mut Bytes, charset: Charset) -> Result<Attributes> {
     let mut reader = Reader::new(payload);
     let count = usize::try_from(reader.lenenc_int()?).map_err(|_| Error::MalformedPacket)?;
@@ -149,7 +159,8 @@ fn read_value(reader: &mut Reader<'_>, param_type: ParamType, charset: Charset) 
             int(value as i64, value)
         }
         C::MYSQL_TYPE_FLOAT => {
-            // A FLOAT's shortest text is what the client meant, not its binary expansion.
+            // Convert through the shortest decimal text, which is the value that the client meant, rather
+            // than widening the binary value.
             let value = f32::from_le_bytes(reader.array()?);
             Datum::Double(ryu::Buffer::new().format(value).parse().unwrap_or(f64::from(value)))
         }
@@ -224,7 +235,11 @@ fn read_time(reader: &mut Reader<'_>) -> Result<Duration> {
         .ok_or_else(|| Error::WrongArguments { to: "mysqld_stmt_execute".to_owned() })
 }
 
-/// COM_STMT_SEND_LONG_DATA's payload: statement, parameter, and a piece of its value.
+/// Decodes COM_STMT_SEND_LONG_DATA into the statement ID, the parameter index and a chunk of the value.
+///
+/// # Errors
+///
+/// Returns `MalformedPacket` if the payload is truncated.
 pub fn decode_long_data(payload: &Bytes) -> Result<(u32, usize, &[u8])> {
     let mut reader = Reader::new(payload);
     let statement = reader.u32()?;

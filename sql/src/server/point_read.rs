@@ -1,4 +1,5 @@
-//! Point reads answered in place, of COM_STMT_EXECUTE and of texts whose plan is known: see [`crate::session::point_read`].
+//! The point get fast path for COM_STMT_EXECUTE and for hits in the non-prepared plan cache. See
+//! `session::point_read`.
 
 use mysql_common::constants::CapabilityFlags;
 use rutile_expr::types::{Charset, FieldType};
@@ -15,7 +16,8 @@ use rutile_executor::operator::scan::point_read::{PointCell, PointRow};
 const COM_STMT_EXECUTE: u8 = 23;
 
 impl Conn {
-    /// Answers an execution of a prepared point read into the out buffer. `false`, with nothing done, for everything else.
+    /// Executes a prepared point get and writes the response to the output buffer. Returns `false`, without
+    /// side effects, for any other command.
     pub(super) fn try_point_read(&mut self, payload: &[u8]) -> bool {
         let Some((&COM_STMT_EXECUTE, body)) = payload.split_first() else { return false };
         let Ok(id) = Reader::new(body).u32() else { return false };
@@ -45,7 +47,8 @@ impl Conn {
         }
     }
 
-    /// Answers a text that need not be parsed and reads one row by its key. `false`, with nothing done, for everything else.
+    /// Executes a point get from the non-prepared plan cache. Returns `false`, without side effects, for any
+    /// other statement.
     pub(super) fn try_text_point_read(&mut self, hit: &TextHit, text: &[u8]) -> bool {
         match self.session.try_text_point_read(hit, text) {
             Some(answer) => self.write_point_answer(&answer, RowFormat::Text),
@@ -82,7 +85,7 @@ impl Conn {
             PointCell::UInt(value) => put_lenenc_bytes(out, digits.format(value).as_bytes()),
             PointCell::Bytes(bytes) => put_bytes(out, bytes, ty, charset),
         };
-        // The row was opened before: it cannot fail any more.
+        // The row has already been validated, so decoding cannot fail.
         let opened = answer.read.cells(row, put);
         debug_assert!(opened.is_ok());
         self.io.end_packet();
@@ -104,7 +107,7 @@ impl Conn {
             }
             place += 1;
         };
-        // The row was opened before: it cannot fail any more.
+        // The row has already been validated, so decoding cannot fail.
         let opened = answer.read.cells(row, put);
         debug_assert!(opened.is_ok());
         self.io.end_packet();

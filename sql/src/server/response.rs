@@ -1,4 +1,4 @@
-//! What the server answers: OK, ERR, EOF, and column definitions.
+//! Response packets: OK, ERR, EOF and column definitions.
 
 use mysql_common::constants::{CapabilityFlags, ColumnFlags, ColumnType, StatusFlags};
 use rutile_expr::types::{Charset, Collation, MysqlType};
@@ -10,15 +10,15 @@ use crate::session::{OkInfo, StateChange};
 use rutile_error::Error;
 use rutile_planner::plan::OutputColumn;
 
-/// The collation id of everything that is no text.
+/// The collation ID of non-text columns.
 const BINARY_COLLATION_ID: u16 = 63;
-/// A computed text that may be longer is no VARCHAR to a client.
+/// Computed strings that may exceed this size are reported as BLOB types.
 const VARCHAR_BYTES_MAX: u32 = 65_535;
 const MEDIUM_BYTES_MAX: u32 = 16_777_215;
 /// The length of a computed JSON document.
 const JSON_BYTES: u32 = 4_294_967_292;
 
-/// Appends an OK packet; `header` is 0x00, or 0xfe where it stands for an EOF.
+/// Appends an OK packet. `header` is 0x00, or 0xfe if the packet replaces an EOF.
 pub fn write_ok(io: &mut PacketIo, capabilities: CapabilityFlags, header: u8, ok: &OkInfo) {
     let out = io.begin_packet();
     out.push(header);
@@ -30,7 +30,7 @@ pub fn write_ok(io: &mut PacketIo, capabilities: CapabilityFlags, header: u8, ok
     status.set(StatusFlags::SERVER_SESSION_STATE_CHANGED, tracked);
     out.extend_from_slice(&status.bits().to_le_bytes());
     out.extend_from_slice(&ok.warnings.to_le_bytes());
-    // With a length in front whether sessions are tracked or not, as a MySQL server sends it.
+    // Like MySQL, length-encode the info string even without session tracking.
     if tracked || !ok.info.is_empty() {
         put_lenenc_bytes(out, ok.info.as_bytes());
     }
@@ -71,7 +71,8 @@ fn put_state_change(out: &mut Vec<u8>, change: &StateChange) {
     put_lenenc_bytes(out, &data);
 }
 
-/// Ends a list of column definitions or rows: an EOF packet, or an OK in its place for clients that know no EOF.
+/// Ends a list of column definitions or rows with an EOF packet, or with an OK packet under
+/// `CLIENT_DEPRECATE_EOF`.
 pub fn write_end(io: &mut PacketIo, capabilities: CapabilityFlags, ok: &OkInfo) {
     if capabilities.contains(CapabilityFlags::CLIENT_DEPRECATE_EOF) {
         write_ok(io, capabilities, 0xfe, ok);
@@ -98,7 +99,7 @@ pub fn write_error(io: &mut PacketIo, capabilities: CapabilityFlags, error: &Err
         out.push(b'#');
         out.extend_from_slice(error.sql_state().as_bytes());
     }
-    // MySQL cuts messages at 512 bytes.
+    // MySQL truncates messages to 512 bytes.
     let message = error.to_string();
     let mut end = message.len().min(511);
     while !message.is_char_boundary(end) {
@@ -149,7 +150,7 @@ fn collation_and_length(column: &OutputColumn, charset: Option<(Charset, u16)>) 
     }
     match charset {
         Some((charset, id)) => {
-            // MySQL counts the bytes of a long text as if they were characters.
+            // MySQL counts the bytes of a long string as characters.
             let long = computed_text_bytes(column).filter(|bytes| *bytes > VARCHAR_BYTES_MAX);
             (id, long.unwrap_or(ty.display_length()).saturating_mul(charset.char_bytes_max()))
         }
@@ -195,7 +196,8 @@ fn column_flags(column: &OutputColumn) -> ColumnFlags {
     flags
 }
 
-/// A column's type on the wire: long computed texts are told from short ones, though both come alike.
+/// Returns a column's protocol type. Long computed strings are reported as BLOB types, although they are
+/// encoded the same way.
 fn shown_code(column: &OutputColumn) -> ColumnType {
     match computed_text_bytes(column) {
         Some(0..=VARCHAR_BYTES_MAX) | None => protocol_type(column.ty.tp),
@@ -204,13 +206,13 @@ fn shown_code(column: &OutputColumn) -> ColumnType {
     }
 }
 
-/// The most bytes that a computed text takes in its own character set.
+/// Returns the maximum size of a computed string in its own character set.
 fn computed_text_bytes(column: &OutputColumn) -> Option<u32> {
     let is_text = column.ty.tp == MysqlType::Varchar && column.org_name.is_empty();
     is_text.then(|| column.ty.flen.saturating_mul(column.ty.collation.charset().char_bytes_max()))
 }
 
-/// A type's number on the wire.
+/// Returns the protocol code of a type.
 pub fn protocol_type(tp: MysqlType) -> ColumnType {
     use ColumnType as C;
     match tp {

@@ -1,5 +1,6 @@
-//! Rows out of Arrow columns into the out buffer, as text (COM_QUERY) or binary (COM_STMT_EXECUTE). A column's array and type
-//! are matched once per batch; cells are written without an allocation of their own.
+//! Encodes rows from Arrow columns into the output buffer, in the text (COM_QUERY) or binary
+//! (COM_STMT_EXECUTE) protocol. Each column's array and type are matched once per batch, and most cells are
+//! written without allocating.
 
 use arrow::array::{
     Array, ArrayRef, AsArray, BinaryArray, Decimal128Array, Decimal256Array, Float64Array, Int64Array,
@@ -14,12 +15,12 @@ use super::codec::{put_lenenc_bytes, put_lenenc_int};
 use rutile_error::{Error, Result};
 use rutile_planner::plan::OutputColumn;
 
-/// How rows are written.
+/// The encoding of result rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RowFormat {
-    /// Every cell a length-encoded string.
+    /// The text protocol: every cell is a length-encoded string.
     Text,
-    /// Every cell in its type's own form.
+    /// The binary protocol: every cell has a type-specific encoding.
     Binary,
 }
 
@@ -36,7 +37,7 @@ enum Cells<'a> {
     Bit(&'a UInt64Array, usize),
     Double(&'a Float64Array, u8),
     Float(&'a Float64Array, u8),
-    /// With the digits behind the point and those that ZEROFILL fills up to.
+    /// A DECIMAL with its scale and its ZEROFILL width.
     Decimal128(&'a Decimal128Array, u32, usize),
     Decimal256(&'a Decimal256Array, u32, usize),
     /// Text in UTF-8, to be sent in a character set.
@@ -74,8 +75,12 @@ pub struct BatchWriter<'a> {
     format: RowFormat,
 }
 
-/// Brings arrays that an operator left in another form (views, large offsets, dictionaries) to the one their type has.
-/// `None` when all are as they should be.
+/// Casts arrays that an operator produced in another representation (views, large offsets, dictionaries) to
+/// the canonical one for their type. Returns `None` if no cast is needed.
+///
+/// # Errors
+///
+/// Fails if a cast fails.
 pub fn normalize(batch: &RecordBatch, columns: &[OutputColumn]) -> Result<Option<Vec<ArrayRef>>> {
     let wanted = |column: &OutputColumn| column.ty.arrow();
     let fits = |array: &ArrayRef, column: &OutputColumn| same_form(array.data_type(), &wanted(column));
@@ -89,7 +94,8 @@ pub fn normalize(batch: &RecordBatch, columns: &[OutputColumn]) -> Result<Option
     batch.columns().iter().zip(columns).map(convert).collect::<Result<Vec<_>>>().map(Some)
 }
 
-/// Decimals need not agree in precision, and a scale is taken from the array; a column of NULLs fits every type.
+/// Returns whether an array can be written without a cast. Decimals may differ in precision, the scale is
+/// taken from the array, and a NULL array matches every type.
 fn same_form(have: &DataType, want: &DataType) -> bool {
     match (have, want) {
         (
@@ -97,7 +103,7 @@ fn same_form(have: &DataType, want: &DataType) -> bool {
             DataType::Decimal128(..) | DataType::Decimal256(..),
         ) => true,
         (DataType::Null, _) => true,
-        // What a cell's type calls text may come as bytes and the other way round.
+        // Strings and bytes are interchangeable.
         (DataType::Utf8 | DataType::Binary, DataType::Utf8 | DataType::Binary) => true,
         (DataType::Int64 | DataType::UInt64, DataType::Int64 | DataType::UInt64) => true,
         _ => have == want,
@@ -106,6 +112,10 @@ fn same_form(have: &DataType, want: &DataType) -> bool {
 
 impl<'a> BatchWriter<'a> {
     /// Prepares `arrays` (see [`normalize`]) for writing; `charset` is `character_set_results`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the number of arrays or an array's type does not match the columns.
     pub fn new(
         arrays: &'a [ArrayRef],
         columns: &'a [OutputColumn],
@@ -199,7 +209,7 @@ fn cells<'a>(array: &'a ArrayRef, ty: &'a FieldType, charset: Option<Charset>) -
             Cells::Json(array.as_binary::<i32>(), charset.unwrap_or(Charset::Utf8mb4))
         }
         (DataType::Binary, _) => Cells::Bytes(array.as_binary::<i32>()),
-        (other, tp) => return Err(Error::internal(format!("no way to send {other} as {tp:?}"))),
+        (other, tp) => return Err(Error::internal(format!("cannot encode {other} as {tp:?}"))),
     })
 }
 
@@ -351,13 +361,13 @@ fn put_binary_time(out: &mut Vec<u8>, time: Duration) {
     }
 }
 
-/// A string known to be shorter than 251 bytes.
+/// Writes a length-encoded string that is known to be shorter than 251 bytes.
 fn put_short(out: &mut Vec<u8>, bytes: &[u8]) {
     out.push(bytes.len() as u8);
     out.extend_from_slice(bytes);
 }
 
-/// Writes a string of less than 251 bytes behind its length.
+/// Writes a string of less than 251 bytes and then fills in its length prefix.
 fn with_length(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
     let at = out.len();
     out.push(0);

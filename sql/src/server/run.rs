@@ -1,5 +1,5 @@
-//! Running a statement for a connection: its rows into the out buffer while they are computed, the file a LOAD DATA LOCAL
-//! asks for, the rows behind a cursor; and an eye on the client, whose going ends the statement.
+//! Statement execution for a connection: streams result rows to the output buffer, receives LOAD DATA LOCAL
+//! files and serves cursors. A client disconnect cancels the running statement.
 
 use std::sync::Arc;
 
@@ -23,12 +23,12 @@ use rutile_planner::plan::{Schema, SchemaRef};
 
 type Outcome<T> = std::result::Result<T, ConnectionError>;
 
-/// Pieces of a client's file that wait for the statement at most.
+/// Maximum number of LOAD DATA LOCAL file chunks buffered for the statement.
 const FILE_PIECES_MAX: usize = 8;
 
 impl Conn {
-    /// Runs one statement and appends its answer; `more` tells the client that another answer follows. Answers whether
-    /// the statement went well.
+    /// Runs one statement and appends its response. `more` signals to the client that another result follows.
+    /// Returns whether the statement succeeded.
     pub(super) async fn run_statement(
         &mut self,
         statement: Arc<Statement>,
@@ -49,7 +49,7 @@ impl Conn {
         }
     }
 
-    /// Runs a statement until its rows begin, while watching the client.
+    /// Runs a statement up to the point where it produces rows, watching for a client disconnect.
     async fn start_statement(
         &mut self,
         statement: Arc<Statement>,
@@ -67,7 +67,7 @@ impl Conn {
             result = &mut execution => return Ok(result),
             () = self.io.closed() => connection.lose_client(),
         }
-        // The client has gone: let the statement clean up, and let nobody wait for its answer.
+        // The client disconnected. Let the statement clean up and discard its result.
         let _ = execution.await;
         Err(gone())
     }
@@ -103,7 +103,7 @@ impl Conn {
                         (execution.await, Err(error))
                     }
                 },
-                // The client sends to the end whatever becomes of the statement.
+                // The client sends the whole file even if the statement has already finished or failed.
                 result = &mut execution => (result, receive.await),
             }
         };
@@ -150,7 +150,7 @@ impl Conn {
         }
     }
 
-    /// Executes a SELECT and keeps its rows for COM_STMT_FETCH.
+    /// Executes a SELECT and buffers its rows for COM_STMT_FETCH.
     pub(super) async fn open_cursor(&mut self, statement: Arc<Statement>, request: Request) -> Outcome<()> {
         let id = request.prepared.unwrap_or_default();
         let ResultSet { schema, rows, context } = match self.start_statement(statement, request).await? {
@@ -193,7 +193,7 @@ impl Conn {
         Ok(())
     }
 
-    /// COM_STMT_FETCH: the next rows of a cursor.
+    /// Handles COM_STMT_FETCH: sends the next rows of a cursor.
     pub(super) async fn fetch(&mut self, body: &Bytes) -> Outcome<()> {
         let mut reader = Reader::new(body);
         let (Ok(id), Ok(count)) = (reader.u32(), reader.u32()) else {
@@ -229,7 +229,7 @@ impl Conn {
             }
         }
         let mut ok = self.session.command_ok();
-        // The last rows are announced as such only when a fetch finds no more.
+        // SERVER_STATUS_LAST_ROW_SENT is set only when a fetch runs past the last row.
         let exhausted = left > 0 && cursor.position.0 >= cursor.batches.len();
         ok.status.insert(match exhausted {
             true => StatusFlags::SERVER_STATUS_LAST_ROW_SENT,
@@ -252,7 +252,7 @@ fn write_count(io: &mut PacketIo, columns: usize) {
     io.end_packet();
 }
 
-/// The next rows, unless the client goes while they are computed.
+/// Returns the next batch, or an I/O error if the client disconnects while it is being computed.
 async fn next_batch(
     io: &PacketIo,
     stream: &mut BoxStream<'static, Result<RecordBatch>>,
@@ -264,7 +264,7 @@ async fn next_batch(
     }
 }
 
-/// Rows of one result set on their way out.
+/// Writes the rows of one result set to the client.
 struct RowSender {
     schema: SchemaRef,
     format: RowFormat,
@@ -274,7 +274,8 @@ struct RowSender {
 }
 
 impl RowSender {
-    /// Sends columns and rows. The first batch is computed before anything is written, so that most errors come alone.
+    /// Sends the column definitions and the rows. The first batch is computed before anything is written, so
+    /// most errors are sent without a partial result set.
     async fn stream(
         &mut self,
         io: &mut PacketIo,
@@ -282,7 +283,7 @@ impl RowSender {
         status: StatusFlags,
         context: &StatementContext,
     ) -> std::io::Result<Result<()>> {
-        // What waits for a slow client.
+        // Accounts for the memory of batches waiting on a slow client.
         let mut held = context.memory.reserve();
         match rows {
             Rows::Batches(batches) => {
@@ -352,7 +353,7 @@ impl RowSender {
     }
 }
 
-/// Asks the client for a file and hands its pieces on, up to the empty packet that ends it.
+/// Requests a file from the client and forwards its chunks until the terminating empty packet.
 async fn receive_file(io: &mut PacketIo, request: LocalFileRequest) -> Outcome<()> {
     let out = io.begin_packet();
     out.push(0xfb);
@@ -366,7 +367,7 @@ async fn receive_file(io: &mut PacketIo, request: LocalFileRequest) -> Outcome<(
         if piece.is_empty() {
             return Ok(());
         }
-        // A statement that has failed wants no more, but the client sends on.
+        // A failed statement stops receiving, but the rest of the file must still be drained.
         if wanted && pieces.send(piece).await.is_err() {
             wanted = false;
         }

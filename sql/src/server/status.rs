@@ -1,4 +1,4 @@
-//! The status port: `/status` in JSON, `/metrics` for Prometheus.
+//! HTTP status port: serves `/status` as JSON and `/metrics` for Prometheus.
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -16,13 +16,14 @@ use crate::instance::{Instance, VERSION};
 use rutile_catalog::Ended;
 use rutile_monitor::statements::{BUCKET_ENDS, BUCKETS};
 
-/// Of the buckets of statements' times, so many make one of `/metrics`.
+/// Number of statement latency buckets merged into one `/metrics` bucket.
 const BUCKETS_JOINED: usize = 10;
-/// Up to 100 s.
+/// Number of latency buckets that are exported. They cover up to 100 s.
 const BUCKETS_SHOWN: usize = 351;
 const PICOS: f64 = 1e12;
 
-/// Both paths. `beside` gives the metrics of what else runs in the process.
+/// Returns the router for `/status` and `/metrics`. `extra_metrics` supplies the metrics of other components
+/// in the process.
 pub fn router(instance: Arc<Instance>, beside: fn() -> String) -> Router {
     Router::new()
         .route("/status", get(status))
@@ -50,7 +51,8 @@ fn statement_metrics(instance: &Instance, text: &mut String) {
     let _ = writeln!(text, "# TYPE {name} counter\n{name} {errors}");
 }
 
-/// Left out while the cluster does not answer: the rest is wanted most then.
+/// Appends the backup lag metric. It is omitted if the cluster does not respond in time, so that the other
+/// metrics remain available during an outage.
 async fn backup_metrics(instance: &Instance, text: &mut String) {
     let Ok(Ok(logs)) = tokio::time::timeout(Duration::from_secs(1), Log::list(&instance.client)).await else {
         return;

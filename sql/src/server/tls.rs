@@ -1,4 +1,5 @@
-//! TLS for connections: a given certificate and key, or a self-signed pair made at start.
+//! TLS for MySQL connections, using a configured certificate and key or a self-signed pair generated at
+//! startup.
 
 use std::fs::File;
 use std::io::BufReader;
@@ -11,7 +12,12 @@ use tokio_rustls::rustls::{ServerConfig, crypto::ring};
 
 use crate::config::TlsConfig;
 
-/// What accepts TLS connections; `None` when TLS is switched off. The error is one line for the operator.
+/// Builds the TLS acceptor. Returns `None` if TLS is disabled.
+///
+/// # Errors
+///
+/// Returns a one-line message for the operator if only one of the certificate and key is configured, or if
+/// either is unreadable or invalid.
 pub fn acceptor(config: &TlsConfig) -> Result<Option<TlsAcceptor>, String> {
     if config.off {
         return Ok(None);
@@ -19,7 +25,7 @@ pub fn acceptor(config: &TlsConfig) -> Result<Option<TlsAcceptor>, String> {
     let (chain, key) = match (&config.cert, &config.key) {
         (Some(cert), Some(key)) => (read_chain(cert)?, read_key(key)?),
         (None, None) => self_signed()?,
-        _ => return Err("tls: cert and key go together: give both or neither".to_owned()),
+        _ => return Err("tls: cert and key must be set together".to_owned()),
     };
     let server = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()
@@ -28,7 +34,8 @@ pub fn acceptor(config: &TlsConfig) -> Result<Option<TlsAcceptor>, String> {
     Ok(Some(TlsAcceptor::from(Arc::new(server))))
 }
 
-/// For a new connection: the node's certificate as it is now, unless the MySQL port has one of its own.
+/// Returns the acceptor for a new connection. It uses the node's current certificate unless the MySQL port is
+/// configured with its own.
 pub fn current(at_start: &TlsAcceptor, config: &TlsConfig) -> TlsAcceptor {
     rutile_net::tls::identity()
         .filter(|_| config.cert.is_none())
@@ -40,7 +47,7 @@ fn read_chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
     let chain: Result<Vec<_>, _> = rustls_pemfile::certs(&mut BufReader::new(file)).collect();
     match chain {
         Ok(chain) if !chain.is_empty() => Ok(chain),
-        Ok(_) => Err(format!("tls: {} holds no certificate in PEM form", path.display())),
+        Ok(_) => Err(format!("tls: {} contains no PEM certificate", path.display())),
         Err(e) => Err(format!("tls: {}: {e}", path.display())),
     }
 }
@@ -49,7 +56,7 @@ fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, String> {
     let file = File::open(path).map_err(|e| format!("tls: cannot read {}: {e}", path.display()))?;
     rustls_pemfile::private_key(&mut BufReader::new(file))
         .map_err(|e| format!("tls: {}: {e}", path.display()))?
-        .ok_or_else(|| format!("tls: {} holds no private key in PEM form", path.display()))
+        .ok_or_else(|| format!("tls: {} contains no PEM private key", path.display()))
 }
 
 fn self_signed() -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), String> {

@@ -1,5 +1,6 @@
-//! What an account may touch: asked of plans by the tables and columns they use, of other statements by what they name. An account
-//! with the privileges on everything is through after one comparison.
+//! Privilege checks. A planned statement is checked by the tables and columns that its plan uses, and any
+//! other statement by the objects that it names. An account with the global privileges passes after a single
+//! comparison.
 
 use std::sync::Arc;
 
@@ -14,11 +15,11 @@ use rutile_parser::ast::{
 };
 use rutile_planner::plan::{Plan, TableAction, TableUse};
 
-/// Whoever has these on everything may run every plan.
+/// Privileges that allow any plan to run when they are granted globally.
 const OF_PLANS: Privileges =
     Privileges::SELECT.or(Privileges::INSERT).or(Privileges::UPDATE).or(Privileges::DELETE);
 
-/// Variables that not everybody may set for their own session.
+/// Variables whose session value can only be set by a privileged account.
 pub(super) const RESTRICTED_VARIABLES: &[&str] = &[
     "binlog_format",
     "binlog_row_image",
@@ -38,19 +39,20 @@ pub(super) const RESTRICTED_VARIABLES: &[&str] = &[
 ];
 
 impl Session {
-    /// Refuses a plan that does something with a table that the account may not do.
+    /// Checks that the account has the privileges for every table that the plan uses.
     pub(super) fn check_plan(&self, plan: &Plan) -> Result<()> {
         let access = self.state.access();
         if access.has_everywhere(OF_PLANS) {
             return Ok(());
         }
-        // Whoever made a view answers for what is behind it: the binder has looked. Temporary tables are their session's.
+        // The binder has checked the tables behind a view against the view's definer. Temporary tables need
+        // no privileges.
         let is_own = |used: &&TableUse| used.definer.is_none() && !used.table.id.is_temporary();
         let mut own = plan.uses.iter().filter(is_own);
         own.try_for_each(|used| check_use(&access, used, &plan.uses))
     }
 
-    /// Refuses a statement without a plan.
+    /// Checks the privileges for a statement that has no plan.
     pub(super) fn check_statement(&self, statement: &Statement) -> Result<()> {
         let access = self.state.access();
         let schema = self.instance.catalog.snapshot();
@@ -64,7 +66,7 @@ impl Session {
         asked.statement(statement)
     }
 
-    /// Error 1045 for somebody who has long logged in.
+    /// Returns error 1045 (access denied) for the current, already authenticated account.
     pub(super) fn denied_login(&self) -> Error {
         let account = self.state.account.read();
         let schema = self.instance.catalog.snapshot();
@@ -82,7 +84,7 @@ fn check_use(access: &Access, used: &TableUse, all: &[TableUse]) -> Result<()> {
     if access.on_table(&used.db, &table.name).has(wanted) {
         return Ok(());
     }
-    // Finding rows to change takes no right to read but of the columns that are looked at.
+    // Finding the rows to modify requires SELECT only on the columns that are read.
     let changes = |other: &TableUse| other.action != TableAction::Select && Arc::ptr_eq(&other.table, table);
     if used.action != TableAction::Select || !all.iter().any(changes) {
         access.check_table(wanted, &used.db, &table.name)?;
@@ -91,7 +93,7 @@ fn check_use(access: &Access, used: &TableUse, all: &[TableUse]) -> Result<()> {
     access.check_columns(wanted, &used.db, &table.name, columns)
 }
 
-/// A statement being looked at.
+/// Checks the privileges of a statement that has no plan.
 struct Asked<'a> {
     access: &'a Access,
     database: Option<&'a str>,
@@ -115,7 +117,7 @@ impl Asked<'_> {
         self.access.check_database(wanted, name.or(self.database).ok_or(Error::NoDatabase)?)
     }
 
-    /// A table is renamed: it goes here and comes there.
+    /// A rename is checked as a drop of the old name and a create of the new one.
     fn rename(&self, from: &ObjectName, to: &ObjectName) -> Result<()> {
         self.table(Privileges::ALTER.or(Privileges::DROP), from)?;
         self.table(Privileges::CREATE.or(Privileges::INSERT), to)
@@ -194,7 +196,8 @@ impl Asked<'_> {
             }),
             Statement::Admin(Admin::Check { tables, .. }) => self.tables(P::SELECT, tables),
             Statement::Admin(Admin::Import { .. }) => self.access.check_server("PROCESS"),
-            // It reads or makes whatever it names, and reaches the server's files and buckets.
+            // BACKUP and RESTORE read or create any table they name, and access the server's files and
+            // buckets.
             Statement::Backup(backup) => match backup.verb {
                 BackupVerb::Restore { .. } => ["SUPER", "CREATE", "FILE"],
                 _ => ["SUPER or BACKUP_ADMIN", "SELECT", "FILE"],
@@ -226,7 +229,7 @@ impl Asked<'_> {
         self.references(&create.constraints)
     }
 
-    /// Whose keys a table refers to.
+    /// Checks the REFERENCES privilege on the parent table of each foreign key.
     fn references<'c>(&self, constraints: impl IntoIterator<Item = &'c TableConstraint>) -> Result<()> {
         for constraint in constraints {
             let TableConstraint::ForeignKey { reference, .. } = constraint else { continue };
@@ -263,7 +266,7 @@ impl Asked<'_> {
         self.access.check_columns(Privileges::INSERT, database, &load.table.name, columns)
     }
 
-    /// What a table is like may be seen by whoever may do something with it.
+    /// Any privilege on a table allows its definition to be shown.
     fn shown_table(&self, name: &ObjectName) -> Result<()> {
         let database = self.database_of(name)?;
         match self.schema.database(database).is_none() || self.access.sees_structure(database, &name.name) {

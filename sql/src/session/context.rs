@@ -1,4 +1,4 @@
-//! What a session gives a statement to run with.
+//! Builds the `StatementContext` from the session's state.
 
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock};
@@ -14,7 +14,7 @@ use rutile_catalog::model::InfoSchema;
 use rutile_planner::context::{Effects, Settings, StatementContext, StatementTxn};
 
 impl Session {
-    /// What one execution of a statement knows.
+    /// Creates the context for one execution of a statement.
     pub(super) fn context(
         &self,
         txn: StatementTxn,
@@ -80,7 +80,7 @@ impl Session {
         }
     }
 
-    /// The schema of the next statement.
+    /// Returns the schema that the next statement uses, including temporary tables.
     pub(super) fn schema(&self) -> Arc<InfoSchema> {
         let current = self.instance.catalog.snapshot();
         self.temporary.over(match &self.open {

@@ -1,5 +1,5 @@
-//! From a syntax tree to an answer: which statements the session runs itself, which go to the planner, which to schema
-//! change. Transactions begin and end here.
+//! Statement dispatch: routes a parsed statement to the planner, to DDL or to the session's own handlers.
+//! Also implements transaction control.
 
 use std::sync::Arc;
 
@@ -20,8 +20,8 @@ use rutile_parser::ast::{Begin, EndTransaction, Statement};
 use rutile_planner::context::{StatementContext, StatementTxn};
 
 impl Session {
-    /// Runs one statement up to its answer. What is rare runs in a box of its own: the future of a point read stays small,
-    /// and futures are moved more than once.
+    /// Runs one statement up to the point where its result is available. Rare paths are boxed to keep the
+    /// future of a point get small, since futures are moved several times.
     pub(super) async fn dispatch(
         &mut self,
         statement: Arc<Statement>,
@@ -34,7 +34,8 @@ impl Session {
         if !request.set_vars.is_empty() {
             self.take_hinted(&request.set_vars);
         }
-        // Dumps begin their transaction under FLUSH TABLES WITH READ LOCK, or without locks, and go on in it after UNLOCK TABLES.
+        // Dump tools start their transaction under FLUSH TABLES WITH READ LOCK, or without locks, and
+        // continue it after UNLOCK TABLES.
         let goes_on = matches!(*statement, Statement::UnlockTables) && !self.has_named_tables_locked();
         if statement.commits_implicitly() && !goes_on {
             Box::pin(self.commit_open()).await?;
@@ -93,7 +94,7 @@ impl Session {
         }
     }
 
-    /// Statements that are no plan: transactions, settings, accounts, schema changes.
+    /// Runs a statement that has no plan: transaction control, settings, account management or DDL.
     async fn control(&mut self, statement: &Statement, ctx: &Arc<StatementContext>) -> Result<QueryResult> {
         self.check_statement(statement)?;
         self.tracker.changed |=
@@ -171,7 +172,7 @@ impl Session {
         Ok(QueryResult::Ok(self.ok()))
     }
 
-    /// Whether the session may change the schema now.
+    /// Fails if the session is read-only and therefore cannot run DDL.
     pub(super) fn check_schema_change(&self) -> Result<()> {
         let open = self.open.as_ref().map(OpenTransaction::is_read_only);
         match open.unwrap_or(self.settings().read_only) {
@@ -180,7 +181,7 @@ impl Session {
         }
     }
 
-    /// Notes that a temporary table was created or dropped.
+    /// Records that a temporary table was created or dropped.
     pub(super) fn note_temporary_change(&mut self, statement: &Statement) {
         let created = matches!(statement, Statement::CreateTable(create) if create.temporary);
         let dropped = matches!(statement, Statement::DropTable(drop) if drop.temporary);
@@ -220,7 +221,7 @@ impl Session {
         Ok(QueryResult::Ok(OkInfo { affected_rows, info: ctx.effects.info(), ..self.ok() }))
     }
 
-    /// Who makes a view answers for what it reads: he must be allowed to read it himself, and to speak for whom he names.
+    /// Checks that the creator of a view may run its query and may specify its definer.
     fn check_view(&self, create: &ast::CreateView, ctx: &StatementContext) -> Result<()> {
         let access = self.state.access();
         let own = |definer: &ast::Account| {
@@ -236,7 +237,8 @@ impl Session {
         self.check_plan(&super::planning::plan(&query, 0, ctx)?)
     }
 
-    /// Tells views of the columns they have after a change of what is behind them; views of views come after those.
+    /// Refreshes the columns of views after a change to their underlying tables. Repeats until views on views
+    /// are refreshed too.
     async fn refresh_views(&self, statement: &Statement, ctx: &StatementContext) -> Result<()> {
         let concerned = matches!(
             statement,
@@ -327,7 +329,7 @@ impl Session {
         Ok(())
     }
 
-    /// ROLLBACK brings back the rows of temporary tables, not the tables.
+    /// Warns that ROLLBACK restores the rows of temporary tables but does not undo their creation or removal.
     fn warn_of_temporary_tables(&self) {
         let Some(open) = &self.open else { return };
         let (created, dropped) = open.changed_temporary;
@@ -341,7 +343,7 @@ impl Session {
         }
     }
 
-    /// Commits what is open.
+    /// Commits the open transaction, if any.
     pub(super) async fn commit_open(&mut self) -> Result<()> {
         match self.open.take() {
             Some(open) => match self.commit(&open).await {
@@ -368,7 +370,8 @@ impl Session {
         }
         let error = match open.commit_all(gate).await {
             Ok(()) => return Ok(()),
-            // It stood still for so long that others took its locks away: for its client that is no other case than a deadlock.
+            // The transaction stalled until its locks expired and others rolled them back. The client handles
+            // this like a deadlock.
             Err(ClientError::WriteConflict { .. } | ClientError::Aborted { .. }) if open.is_pessimistic() => {
                 return Err(Error::Deadlock);
             }
@@ -379,7 +382,7 @@ impl Session {
         Err(super::transaction::commit_error(error, &schema, client, &eval, open.begun_transaction()).await)
     }
 
-    /// A context of a statement that is tried once.
+    /// Creates the context for a statement that is not retried.
     pub(super) fn statement_context(
         &self,
         request: &Request,
@@ -389,7 +392,7 @@ impl Session {
         Arc::new(self.context(self.lone_txn(), request, strict, cancel))
     }
 
-    /// What a statement that is tried once runs in.
+    /// Returns the transaction for a statement that is not retried.
     fn lone_txn(&self) -> StatementTxn {
         match &self.open {
             Some(open) => open.statement(&self.client, false),
@@ -398,7 +401,7 @@ impl Session {
     }
 }
 
-/// A statement's name, for "not supported".
+/// Returns the statement's name for a "not supported" error.
 fn name_of(statement: &Statement) -> &'static str {
     match statement {
         Statement::LockInstance { .. } => "LOCK INSTANCE",

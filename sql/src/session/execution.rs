@@ -1,4 +1,5 @@
-//! Statements that have a plan: planned, run, tried again after a lost conflict, and brought to their end.
+//! Execution of planned statements: plans and runs a statement, retries it after a conflict, and commits or
+//! rolls it back.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -27,15 +28,17 @@ use rutile_planner::binder::BindContext;
 use rutile_planner::context::{Isolation, Output, Rows, StatementContext, StatementTxn};
 use rutile_planner::plan::{Plan, SchemaRef};
 
-/// How often a statement is tried again after it lost against another transaction.
+/// Maximum number of attempts for a statement that conflicts with other transactions.
 const TRIES_MAX: u32 = 30;
-/// A transaction that waits so long for a change of a table while one waits for it is taken for a part of a deadlock.
+/// A transaction that waits this long for a schema change, while a schema change waits for it, is treated as
+/// deadlocked.
 const DEADLOCK_WAIT: Duration = Duration::from_secs(3);
-/// From this try on, a lone statement locks what it writes, so that it cannot lose any more.
+/// Number of optimistic attempts of an autocommit statement. Later attempts are pessimistic, so they cannot
+/// hit write conflicts.
 const TRIES_OPTIMISTIC: u32 = 3;
 
 impl Session {
-    /// Runs a statement that has a plan, up to its answer.
+    /// Plans and runs a statement up to the point where its result is available.
     pub(super) async fn run(
         &mut self,
         statement: Arc<Statement>,
@@ -61,7 +64,7 @@ impl Session {
         let mut locked = None;
         loop {
             tries += 1;
-            // Whoever changes the schema sees that this statement may use it so.
+            // Pin the schema so that DDL can see that this statement may be using it.
             let pin = self.instance.catalog.pin();
             let version = pin.schema.version();
             let savepoint = match &self.open {
@@ -78,7 +81,7 @@ impl Session {
                 Err(error) => error,
             };
             if error == Error::RowsChanged && !cancel.is_cancelled() {
-                // Nobody can change them any more: its locks stay.
+                // The statement keeps its locks, so the rows cannot change again before the retry.
                 match (&self.open, savepoint) {
                     (Some(open), Some(savepoint)) => open.try_again(savepoint),
                     _ => locked = Some(ctx.txn.again()),
@@ -112,7 +115,8 @@ impl Session {
         }
     }
 
-    /// Waits for the next version of the schema: with tables that others may wait for, no longer than for a row's lock.
+    /// Waits for the next schema version. A transaction that holds metadata locks waits no longer than the
+    /// row lock timeout, because others may be waiting for it.
     async fn await_schema(&self, version: i64, begun: Instant, cancel: &CancellationToken) -> Result<()> {
         let settings = self.settings();
         let limit = Duration::from_millis(match &self.open {
@@ -135,7 +139,7 @@ impl Session {
         Ok(())
     }
 
-    /// Whether a change of a table waits for the open transaction.
+    /// Returns whether a schema change is waiting for the open transaction.
     fn is_waited_for(&self) -> bool {
         self.open.as_ref().is_some_and(|open| open.is_waited_for(&self.instance.catalog.snapshot()))
     }
@@ -151,7 +155,8 @@ impl Session {
         }
     }
 
-    /// Whether a lone statement runs as a READ ONLY transaction; takes what SET TRANSACTION said of the next one.
+    /// Returns whether an autocommit statement runs as a READ ONLY transaction. Consumes the settings that
+    /// SET TRANSACTION made for the next transaction.
     fn lone_read_only(&mut self) -> bool {
         if self.open.is_some() {
             return false;
@@ -178,7 +183,8 @@ impl Session {
                 let txn = StatementTxn::autocommit(client.clone(), mode, lone_read_only);
                 let txn = txn.waiting(settings.lock_wait_timeout_ms);
                 let txn = if serializable { txn.serializable() } else { txn };
-                // Data of before the schema's last change are not what it says.
+                // A stale read must not go back before the last schema change, because older data may not
+                // match the schema.
                 let known_s = self.instance.catalog.unchanged_for().as_secs();
                 let fits = known_s > settings.read_staleness_s;
                 txn.read_from(settings.read_from, if fits { settings.read_staleness_s } else { 0 })
@@ -257,7 +263,7 @@ impl Session {
         }
     }
 
-    /// From here on the statement holds on to the tables it names, not to the whole schema.
+    /// Takes metadata locks on the statement's tables and releases the pin on the whole schema.
     fn use_tables<'t>(
         &self,
         tables: impl Iterator<Item = &'t Arc<TableInfo>> + Clone,
@@ -279,7 +285,7 @@ impl Session {
         Ok(())
     }
 
-    /// What goes to the client at once, without being computed while it is sent.
+    /// Converts an already materialized output into a query result.
     pub(super) fn answer(&mut self, output: Output, ctx: Arc<StatementContext>) -> QueryResult {
         match output {
             Output::Done => QueryResult::Ok(self.effects_ok(&ctx)),
@@ -287,7 +293,7 @@ impl Session {
         }
     }
 
-    /// The statement's plan: the prepared one if it still holds, else a new one.
+    /// Returns the statement's cached plan if it is still valid, or builds a new one.
     fn plan(
         &mut self,
         statement: &Statement,
@@ -323,7 +329,7 @@ impl Session {
         Ok(plan)
     }
 
-    /// A statement ran to its end: makes a lone one durable.
+    /// Finishes a successful statement, and commits it if it is an autocommit statement.
     pub(super) async fn end_execution(&mut self, ctx: &StatementContext) -> Result<()> {
         if let Some(table) = ctx.effects.changed_temporary() {
             let written = ctx.txn.begun_transaction().map_or(0, |txn| txn.memory_bytes());
@@ -356,9 +362,10 @@ impl Session {
             if open.isolation() == Isolation::ReadCommitted
                 && let Some(txn) = open.begun_transaction()
             {
-                // Rows that do not match any more since a try found them are free again; at the latest when the transaction ends.
+                // Release the locks on rows that matched in an earlier attempt but no longer do. On failure
+                // they are released when the transaction ends.
                 if let Err(error) = txn.release_unwanted().await {
-                    tracing::debug!(%error, "locks of an earlier try stay until the end");
+                    tracing::debug!(%error, "failed to release locks of an earlier attempt");
                 }
             }
             open.charge(&self.instance.memory)?;
@@ -375,12 +382,12 @@ impl Session {
         Ok(())
     }
 
-    /// A statement failed while its rows were sent.
+    /// Rolls back a statement that failed while its rows were being sent.
     pub(super) async fn abandon_execution(&mut self, ctx: &StatementContext, error: &Error) {
         Box::pin(self.undo(ctx, None, error)).await;
     }
 
-    /// Undoes what a failed statement did.
+    /// Rolls back the changes of a failed statement.
     async fn undo(&mut self, ctx: &StatementContext, savepoint: Option<Savepoint>, error: &Error) {
         if ctx.txn.is_explicit() {
             match (&self.open, savepoint) {
@@ -393,21 +400,23 @@ impl Session {
             if *error != Error::ResultUndetermined
                 && let Err(error) = txn.rollback().await
             {
-                tracing::debug!(%error, "rollback of a failed statement");
+                tracing::debug!(%error, "failed to roll back a statement");
             }
         }
     }
 
-    /// The victim of a deadlock loses its whole transaction.
+    /// Rolls back the whole transaction of a deadlock victim and returns the deadlock error.
     async fn fall_victim(&mut self) -> Error {
         if let Err(error) = self.rollback_open().await {
-            tracing::debug!(%error, "rollback after a deadlock");
+            tracing::debug!(%error, "failed to roll back after a deadlock");
         }
         Error::Deadlock
     }
 
-    /// Whether the statement is tried again: it lost against another transaction or a schema change, and nothing that the
-    /// client has seen depends on it. `lone`: it was no part of a transaction; the victim of a deadlock has lost the one it was part of.
+    /// Returns whether the statement can be retried: it conflicted with another transaction or a schema
+    /// change, and the client has seen nothing that depends on it. `autocommit` is true if the statement was
+    /// not part of a transaction. A deadlock victim inside a transaction is not retried, because its
+    /// transaction was rolled back.
     fn may_retry(&self, error: &Error, lone: bool, tries: u32) -> bool {
         let lost = matches!(error, Error::WriteConflict { .. } | Error::SchemaChanged)
             || *error == Error::Deadlock && lone;
@@ -415,7 +424,7 @@ impl Session {
         lost && alone && tries < TRIES_MAX
     }
 
-    /// The OK answer of a statement that changed rows.
+    /// Builds the OK response for a statement that changed rows.
     fn effects_ok(&mut self, ctx: &StatementContext) -> OkInfo {
         self.found_rows = ctx.effects.found_rows().unwrap_or(self.found_rows);
         OkInfo {
@@ -426,7 +435,7 @@ impl Session {
         }
     }
 
-    /// `max_execution_time`, or what a hint says instead: cancels a SELECT that takes longer.
+    /// Starts a timer that cancels a SELECT after `max_execution_time`, or after the time given by its hint.
     fn time_limit(&self, statement: &Statement, cancel: &CancellationToken) -> Option<TimeLimit> {
         let Statement::Query(query) = statement else { return None };
         let hinted = rutile_planner::binder::hints::execution_time_ms(query);
@@ -447,7 +456,7 @@ impl Session {
         Some(TimeLimit { task, exceeded })
     }
 
-    /// `SELECT … INTO @a, @b`
+    /// Runs `SELECT … INTO` for user variables, OUTFILE and DUMPFILE.
     async fn select_into(
         &mut self,
         query: &Query,
@@ -471,7 +480,7 @@ impl Session {
                 ctx.effects.add_affected(count);
                 return Ok(());
             }
-            None => return Err(Error::internal("a query without INTO")),
+            None => return Err(Error::internal("query has no INTO clause")),
         };
         if names.len() != schema.len() {
             return Err(Error::WrongNumberOfColumns);
@@ -495,14 +504,14 @@ impl Session {
     }
 }
 
-/// The running time limit of a statement; none once dropped.
+/// Execution timer of a statement. Dropping it stops the timer.
 pub(super) struct TimeLimit {
     task: JoinHandle<()>,
     exceeded: Arc<AtomicBool>,
 }
 
 impl TimeLimit {
-    /// Whether the statement took longer.
+    /// Returns whether the statement exceeded its time limit.
     pub(super) fn is_exceeded(&self) -> bool {
         self.exceeded.load(Ordering::Relaxed)
     }
@@ -514,10 +523,12 @@ impl Drop for TimeLimit {
     }
 }
 
-/// Texts of more bytes may join so many tables that planning takes longer than other sessions should wait.
+/// Longest SQL text that is planned inline. A longer statement may join enough tables for planning to stall
+/// other sessions.
 const QUICKLY_PLANNED_BYTES_MAX: usize = 500;
 
-/// Plans a statement; a long one while other threads take over what this one would do meanwhile.
+/// Plans a statement. A long one is planned in `block_in_place`, so that other workers take over this
+/// thread's tasks.
 pub(super) fn plan_apart(
     statement: &Statement,
     text: &[u8],
@@ -529,14 +540,15 @@ pub(super) fn plan_apart(
     if alone || text.len() <= QUICKLY_PLANNED_BYTES_MAX { plan() } else { tokio::task::block_in_place(plan) }
 }
 
-/// Whether a statement may hold its thread for long within one row: SLEEP and BENCHMARK do.
+/// Returns whether the statement may block its thread while evaluating a row, as SLEEP, BENCHMARK and the
+/// locking functions do.
 fn may_block(statement: &Statement, text: &[u8]) -> bool {
     const LONG: [&[u8]; 3] = [b"sleep", b"benchmark", b"_lock"];
     let calls = |name: &&[u8]| text.windows(name.len()).any(|word| word.eq_ignore_ascii_case(name));
     matches!(statement, Statement::Query(_) | Statement::Do(_)) && LONG.iter().any(calls)
 }
 
-/// Runs a plan to its last row on a thread for what may block; this one goes on looking after its client.
+/// Runs a plan to completion on a blocking thread, so that this task can keep watching the client.
 async fn run_blocking(plan: Arc<Plan>, ctx: Arc<StatementContext>) -> Result<Output> {
     let runtime = Handle::current();
     let all = async move {
@@ -551,7 +563,7 @@ async fn run_blocking(plan: Arc<Plan>, ctx: Arc<StatementContext>) -> Result<Out
     ran.unwrap_or_else(|error| Err(Error::internal(error.to_string())))
 }
 
-/// Makes what tables ask of their rows known to whoever writes to them.
+/// Binds the row rules of the tables and stores them in the context for the write path.
 fn bind_rules<'t>(tables: impl Iterator<Item = &'t Arc<TableInfo>>, ctx: &StatementContext) -> Result<()> {
     let names = BindContext { statement: ctx, param_types: &[] };
     let mut bound = Vec::new();
@@ -564,18 +576,18 @@ fn bind_rules<'t>(tables: impl Iterator<Item = &'t Arc<TableInfo>>, ctx: &Statem
     Ok(())
 }
 
-/// A temporary table's rows exceed what the server may take.
+/// Returns error 1114 for a temporary table that exceeds the server's memory quota.
 fn table_full(table: TableId, ctx: &StatementContext) -> Error {
     let name = ctx.schema.table_by_id(table).map_or("", |(_, table)| &table.name);
     Error::RecordFileFull { table: name.to_owned() }
 }
 
-/// How long to wait before the next try.
+/// Returns the delay before the next attempt.
 fn pause(tries: u32) -> Duration {
     Duration::from_micros(200 << tries.min(8))
 }
 
-/// Whether a statement may change rows or lock them.
+/// Returns whether the statement may change or lock rows.
 fn writes(statement: &Statement) -> bool {
     match statement {
         Statement::Query(query) => !query.locking.is_empty(),
@@ -585,12 +597,12 @@ fn writes(statement: &Statement) -> bool {
     }
 }
 
-/// Whether a query locks what it reads.
+/// Returns whether the statement is a locking read.
 fn locks_rows(statement: &Statement) -> bool {
     matches!(statement, Statement::Query(query) if !query.locking.is_empty())
 }
 
-/// Whether a statement opens a transaction when autocommit is off.
+/// Returns whether the statement opens a transaction when autocommit is off.
 fn uses_tables(statement: &Statement) -> bool {
     match statement {
         Statement::Query(query) => match &query.body {
@@ -603,7 +615,8 @@ fn uses_tables(statement: &Statement) -> bool {
     }
 }
 
-/// Whether strict sql_mode turns bad values into errors: in statements that store them, unless they say IGNORE.
+/// Returns whether strict `sql_mode` turns invalid values into errors for this statement. It does for
+/// data-changing statements without IGNORE.
 fn is_strict_when_asked(statement: &Statement) -> bool {
     match statement {
         Statement::Insert(insert) => !insert.ignore,

@@ -1,7 +1,8 @@
-//! What one connection holds — variables, transaction, prepared statements — and the life of a statement.
+//! Sessions: per-connection state (variables, transaction, prepared statements) and the statement lifecycle.
 //!
-//! The connection hands over parsed statements one by one ([`Session::execute`]). The answer is either OK or rows; rows are
-//! computed while they are sent, so the statement ends, and an autocommit one commits, in [`Session::finish_rows`].
+//! The connection passes parsed statements to [`Session::execute`] one at a time. The result is either OK or
+//! a result set. Rows are computed as they are sent, so a statement with a result set ends, and commits if it
+//! is an autocommit statement, in [`Session::finish_rows`].
 
 mod authorization;
 mod context;
@@ -52,35 +53,35 @@ use rutile_planner::context::{LocalFiles, StatementContext};
 use state::SessionState;
 use transaction::OpenTransaction;
 
-/// How a statement came in.
+/// The text, parameters and other inputs that accompany a parsed statement.
 #[derive(Default)]
 pub struct Request {
-    /// Its text.
+    /// SQL text of the statement.
     pub text: Bytes,
-    /// Values of its `?`.
+    /// Values of the `?` placeholders.
     pub params: Vec<Datum>,
-    /// Levels of its tree.
+    /// Depth of the syntax tree.
     pub depth: usize,
-    /// The prepared statement it is.
+    /// Id of the prepared statement being executed, if any.
     pub prepared: Option<u32>,
-    /// What was known of its text, so that it was not parsed.
+    /// Entry of the non-prepared plan cache that matched the text, in which case parsing was skipped.
     pub planned: Option<Arc<TextPlan>>,
-    /// How LOAD DATA LOCAL asks the client for a file.
+    /// Channel through which LOAD DATA LOCAL requests a file from the client.
     pub local_files: Option<LocalFiles>,
-    /// Variables that its hints set.
+    /// Variables set by `SET_VAR` hints.
     pub set_vars: Arc<[SetVar]>,
-    /// What the parser remarked of its text.
+    /// Warnings raised by the parser.
     pub warnings: Vec<Warning>,
-    /// What the client says about it.
+    /// Query attributes sent by the client.
     pub attributes: Arc<[(String, Datum)]>,
 }
 
-/// What one connection holds.
+/// The state of one client connection.
 pub struct Session {
-    /// What a running statement may look at.
+    /// State shared with the running statement.
     pub state: Arc<SessionState>,
     instance: Arc<Instance>,
-    /// The cluster, with keys beside it that only this session knows.
+    /// KV client, overlaid with this session's private keys for temporary tables.
     client: Client,
     temporary: Arc<TemporaryTables>,
     connection: Arc<Connection>,
@@ -91,58 +92,59 @@ pub struct Session {
     locked: Option<table_locks::LockedTables>,
     warnings: Arc<Warnings>,
     open: Option<OpenTransaction>,
-    /// SET TRANSACTION without a scope: isolation and READ ONLY of the next transaction only.
+    /// Isolation level and READ ONLY mode for the next transaction only, from SET TRANSACTION without a
+    /// scope.
     next_transaction: (Option<rutile_planner::context::Isolation>, Option<bool>),
-    /// The prepared statements.
+    /// Prepared statements of this session.
     pub prepared: PreparedStatements,
     found_rows: u64,
     row_count: i64,
-    /// The client counts found rows (CLIENT_FOUND_ROWS).
+    /// Reports matched rows instead of changed rows (CLIENT_FOUND_ROWS).
     count_found: bool,
     user: String,
-    /// The password has expired: it must be changed before anything else.
+    /// The password has expired and must be changed before any other statement runs.
     must_change: bool,
     counted: Option<CountedConnection>,
     state_changes: Vec<StateChange>,
     tracker: tracking::Tracker,
-    /// The packet behind rows can tell of changes, too (CLIENT_DEPRECATE_EOF).
+    /// The packet that ends a result set can carry session state changes (CLIENT_DEPRECATE_EOF).
     tracks_behind_rows: bool,
     limit: Option<execution::TimeLimit>,
     running: Option<monitoring::Running>,
-    /// What is to run beside, when the running statement is done.
+    /// Plan verification to start in the background when the current statement ends.
     trial: Option<baseline::Trial>,
-    /// The variables as they are without the running statement's hints.
+    /// Session variables saved before the current statement's `SET_VAR` hints were applied.
     before_hints: Option<Box<SessionVariables>>,
-    /// The client asked for the connection's end: COMMIT RELEASE, KILL of itself.
+    /// The client asked to close the connection, with COMMIT RELEASE or by killing itself.
     pub released: bool,
 }
 
-/// Who logs in, and how.
+/// The authenticated user and the connection options from the handshake.
 pub struct Login {
-    /// The name the client gave.
+    /// User name sent by the client.
     pub user: String,
     /// The account that was matched.
     pub account: AccountName,
-    /// The client's host, as accounts name it.
+    /// Client host, in the form used to match accounts.
     pub host: String,
-    /// The password has expired: it must be changed before anything else.
+    /// The password has expired and must be changed before any other statement runs.
     pub must_change: bool,
-    /// Counted, if the account's connections are.
+    /// Guard that counts the connection, if the account has resource limits.
     pub counted: Option<CountedConnection>,
-    /// The client's collation, by id.
+    /// Id of the client's collation.
     pub collation_id: u16,
-    /// CLIENT_FOUND_ROWS
+    /// The client set CLIENT_FOUND_ROWS.
     pub count_found: bool,
-    /// CLIENT_DEPRECATE_EOF
+    /// The client set CLIENT_DEPRECATE_EOF.
     pub tracks_behind_rows: bool,
-    /// CLIENT_INTERACTIVE
+    /// The client set CLIENT_INTERACTIVE.
     pub interactive: bool,
     /// TLS version and cipher.
     pub tls: Option<(String, String)>,
 }
 
 impl Session {
-    /// The session of somebody who has logged in.
+    /// Creates a session for an authenticated user.
     pub fn new(instance: Arc<Instance>, connection: Arc<Connection>, login: Login) -> Session {
         let mut variables = SessionVariables::new(instance.globals());
         let collation = Collation::from_id(login.collation_id).unwrap_or(Collation::DEFAULT);
@@ -208,17 +210,17 @@ impl Session {
         session
     }
 
-    /// What statements read of the variables.
+    /// Returns the settings derived from the session variables.
     pub fn settings(&self) -> Arc<Derived> {
         Arc::clone(&self.state.variables.read().derived)
     }
 
-    /// The server around the session.
+    /// Returns the server instance that owns the session.
     pub fn instance(&self) -> &Arc<Instance> {
         &self.instance
     }
 
-    /// Its entry in the register.
+    /// Returns the session's entry in the connection registry.
     pub fn connection(&self) -> &Arc<Connection> {
         &self.connection
     }
@@ -242,7 +244,7 @@ impl Session {
         });
     }
 
-    /// The status flags of every answer.
+    /// Returns the server status flags sent with every response.
     pub fn status(&self) -> StatusFlags {
         let settings = self.settings();
         let mut status = StatusFlags::empty();
@@ -258,7 +260,7 @@ impl Session {
         status
     }
 
-    /// An OK answer of a statement that counts nothing.
+    /// Builds the OK response for a statement that affects no rows.
     fn ok(&mut self) -> OkInfo {
         self.track();
         OkInfo {
@@ -269,7 +271,7 @@ impl Session {
         }
     }
 
-    /// An OK answer for a command that is no statement.
+    /// Builds the OK response for a protocol command that is not a statement.
     pub fn command_ok(&mut self) -> OkInfo {
         OkInfo { warnings: 0, ..self.ok() }
     }
@@ -279,6 +281,10 @@ impl Session {
     }
 
     /// Runs a statement.
+    ///
+    /// # Errors
+    ///
+    /// Returns the statement's error, which is also recorded for SHOW WARNINGS.
     pub async fn execute(&mut self, statement: Arc<Statement>, request: Request) -> Result<QueryResult> {
         let command = if request.prepared.is_some() { "Execute" } else { "Query" };
         let cancel = self.connection.begin(command, Some(request.text.clone()));
@@ -287,7 +293,7 @@ impl Session {
         self.state.begin_statement();
         let diagnostic = is_diagnostic(&statement);
         if diagnostic {
-            // It reads what its predecessor remarked, and leaves that as it is.
+            // A diagnostic statement reads the previous statement's warnings and does not clear them.
             *self.state.previous_remarks.lock() = self.warnings.list();
         } else {
             self.clear_warnings();
@@ -325,7 +331,7 @@ impl Session {
         }
     }
 
-    /// Counts the statement for an account with limits.
+    /// Counts the statement against the account's resource limits.
     fn count_use(&self, statement: &Statement) -> Result<()> {
         let access = self.state.access();
         let schema = self.instance.catalog.snapshot();
@@ -338,15 +344,16 @@ impl Session {
         self.instance.account_use.ask(&access.account, &account.terms, changes, Instant::now())
     }
 
-    /// Levels of the tree that EXECUTE runs.
+    /// Returns the syntax tree depth of the prepared statement that an EXECUTE runs, or 0 for other
+    /// statements.
     fn depth_of_execution(&self, statement: &Statement) -> usize {
         let Statement::Execute { name, .. } = statement else { return 0 };
         let id = self.prepared.id_of(name, "EXECUTE").ok();
         id.and_then(|id| self.prepared.peek(id)).map_or(0, |prepared| prepared.depth)
     }
 
-    /// Whether what `error` misses may have been made through another server a moment ago: a newer schema was there, and is now
-    /// known. Whoever creates a table through one server can then use it through any other at once.
+    /// Reloads the schema if `error` reports a missing database, table or column, and returns whether a newer
+    /// schema was found. This makes a table created through one server usable through any other immediately.
     pub(super) async fn may_be_known_elsewhere(&self, error: &Error) -> bool {
         let missing = matches!(
             error,
@@ -358,13 +365,13 @@ impl Session {
         missing && self.instance.catalog.learn().await.unwrap_or(false)
     }
 
-    /// An interruption by `max_execution_time` has an error of its own.
+    /// Converts an interruption caused by `max_execution_time` into `QueryTimeout`.
     fn timed(&self, error: Error) -> Error {
         let exceeded = self.limit.as_ref().is_some_and(execution::TimeLimit::is_exceeded);
         if exceeded && error.code() == Error::QueryInterrupted.code() { Error::QueryTimeout } else { error }
     }
 
-    /// A statement could not even be parsed.
+    /// Records the failure of a statement that could not be parsed.
     pub fn refuse(&mut self, error: &Error) {
         Counters::count(&self.instance.counters.questions);
         self.clear_warnings();
@@ -395,7 +402,12 @@ impl Session {
         }
     }
 
-    /// The rows were sent, or `result` says why not: commits an autocommit statement.
+    /// Ends a statement after its rows were sent, and commits it if it is an autocommit statement. `result`
+    /// is the outcome of sending the rows.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `result` is an error or the commit fails.
     pub async fn finish_rows(
         &mut self,
         context: Arc<StatementContext>,
@@ -419,7 +431,7 @@ impl Session {
                 }
                 let ok = match self.tracks_behind_rows {
                     true => self.ok(),
-                    // The next answer tells.
+                    // State changes are reported with the next response.
                     false => {
                         OkInfo { status: self.status(), warnings: self.warning_count(), ..OkInfo::default() }
                     }
@@ -435,7 +447,11 @@ impl Session {
         }
     }
 
-    /// The database that the client named when it logged in, if any.
+    /// Selects the database that the client named at login, if any.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the database does not exist or the account has no access to it.
     pub async fn enter(&mut self, database: Option<String>) -> Result<()> {
         match database {
             Some(name) => self.use_database(&name).await,
@@ -443,7 +459,12 @@ impl Session {
         }
     }
 
-    /// USE and COM_INIT_DB.
+    /// Handles USE and COM_INIT_DB.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `DbAccessDenied` if the account has no access to the database, or with `BadDb` if it does
+    /// not exist.
     pub async fn use_database(&mut self, name: &str) -> Result<()> {
         let access = self.state.access();
         if !access.enters_database(name) {
@@ -472,7 +493,12 @@ impl Session {
         Ok(())
     }
 
-    /// COM_RESET_CONNECTION: as after log-in, with the same user and no current transaction.
+    /// Handles COM_RESET_CONNECTION: restores the state after login, with the same user and no open
+    /// transaction.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the open transaction cannot be rolled back or table locks cannot be released.
     pub async fn reset(&mut self) -> Result<()> {
         self.rollback_open().await?;
         self.unlock_tables().await?;
@@ -489,7 +515,11 @@ impl Session {
         Ok(())
     }
 
-    /// COM_CHANGE_USER, once the new user is authenticated.
+    /// Handles COM_CHANGE_USER after the new user has been authenticated.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the session cannot be reset.
     pub async fn change_user(&mut self, login: Login) -> Result<()> {
         self.reset().await?;
         self.user = login.user;
@@ -505,13 +535,13 @@ impl Session {
         Ok(())
     }
 
-    /// The connection ends: gives up what is open.
+    /// Closes the session, rolling back the open transaction and releasing its locks.
     pub async fn close(mut self) {
         if let Err(error) = self.rollback_open().await {
-            tracing::debug!(connection = self.connection.id, %error, "rollback at the connection's end");
+            tracing::debug!(connection = self.connection.id, %error, "rollback on disconnect failed");
         }
         if let Err(error) = self.unlock_tables().await {
-            tracing::warn!(connection = self.connection.id, %error, "tables stay locked as long as this server lives");
+            tracing::warn!(connection = self.connection.id, %error, "failed to release table locks; they are held until this server stops");
         }
         self.temporary.clear();
         self.named_locks.give_up().await;
@@ -528,7 +558,7 @@ impl Session {
     }
 }
 
-/// Whether a statement reads the warnings of the one before it, and so keeps them.
+/// Returns whether the statement reads the previous statement's warnings and must therefore preserve them.
 fn is_diagnostic(statement: &Statement) -> bool {
     use rutile_parser::ast::ShowWhat;
     match statement {

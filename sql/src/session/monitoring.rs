@@ -1,4 +1,5 @@
-//! The end of a statement as the server's monitors see it: sums by digest, the slow-query log; and the log's settings.
+//! Records finished statements in the statement summary, the audit log and the slow-query log, and configures
+//! the slow-query log.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -22,20 +23,20 @@ use rutile_planner::plan::Plan;
 use rutile_planner::plan::explain::describe;
 use rutile_planner::plan::explain_format::nodes;
 
-/// What is remembered of a running statement for its end.
+/// Information about the running statement that is needed to record it when it ends.
 pub(super) struct Running {
     text: Bytes,
-    /// Where it is added up, if that is known without looking at the text.
+    /// The statement's summary, if it is known without computing the digest.
     summary: Option<Arc<Summary>>,
-    /// What `log_slow_admin_statements` is about.
+    /// True for the administrative statements that `log_slow_admin_statements` covers.
     administers: bool,
-    /// What the audit log is told.
+    /// Text to write to the audit log, if the statement is audited.
     audited: Option<Bytes>,
-    /// Its plan can be described on this stack.
+    /// The plan is shallow enough to be described on the current stack.
     is_shallow: bool,
 }
 
-/// Of a statement on the short path.
+/// Information needed to record a fast-path point get.
 pub(super) struct Recorded<'a> {
     pub summary: &'a Summary,
     pub begun: Instant,
@@ -43,7 +44,7 @@ pub(super) struct Recorded<'a> {
 }
 
 impl Session {
-    /// A statement begins.
+    /// Captures the information needed to record a statement that is starting.
     pub(super) fn running(&self, statement: &Statement, request: &Request) -> Running {
         let summary = match (request.planned.as_deref(), request.prepared) {
             (Some(TextPlan::Ready(ready)), _) => Some(Arc::clone(&ready.summary)),
@@ -92,7 +93,7 @@ impl Session {
         }
     }
 
-    /// The digest of a text, which is mostly the running statement's.
+    /// Returns the digest of `text`. Reuses the running statement's digest if the text is the same.
     pub(super) fn digest_of(&mut self, text: &[u8]) -> [u8; 32] {
         let options = self.settings().parse;
         if let Some(running) = self.running.as_mut().filter(|running| running.text == text) {
@@ -107,7 +108,7 @@ impl Session {
         Digest::of(text, options).hash()
     }
 
-    /// `execution`: what only its answer tells.
+    /// Ends the statement and records it. `execution` holds the values known only from its result.
     pub(super) fn end_statement(&mut self, execution: Execution) {
         self.limit = None;
         let now = Instant::now();
@@ -128,7 +129,7 @@ impl Session {
         self.forget_hinted();
     }
 
-    /// Adds a statement up, and logs it if it was slow.
+    /// Adds the statement to its summary, and writes it to the audit log and slow-query log where applicable.
     fn record(&self, running: Running, plan: Option<&Plan>, execution: &Execution, now: Instant) {
         let summary = running.summary.unwrap_or_else(|| {
             self.instance.statements.summary(&running.text, self.settings().parse, self.database.as_deref())
@@ -152,7 +153,7 @@ impl Session {
         self.log_if_slow(execution, &running.text, running.administers);
     }
 
-    /// The same of a statement on the short path.
+    /// Records execution statistics for a fast-path point get.
     pub(super) fn record_point_read(&self, read: &Recorded<'_>, now: Instant, rows: u64) {
         let Recorded { summary, begun, text } = *read;
         let elapsed = now.saturating_duration_since(begun);
@@ -195,7 +196,7 @@ impl Session {
     }
 }
 
-/// Operators, tables and indexes: what stays the same when values change.
+/// Returns the plan's operators, tables and indexes, which do not depend on parameter values.
 fn outline(plan: &Plan) -> String {
     let mut text = String::new();
     let mut lines: Vec<_> =
@@ -208,7 +209,7 @@ fn outline(plan: &Plan) -> String {
     text
 }
 
-/// The variables that the slow-query log looks at.
+/// Variables that configure the slow-query log.
 const LOG_VARIABLES: &[&str] = &[
     "log_output",
     "log_queries_not_using_indexes",
@@ -221,7 +222,7 @@ const LOG_VARIABLES: &[&str] = &[
 ];
 
 impl Session {
-    /// `SET GLOBAL`: what cannot be done is refused and leaves the variable as it was.
+    /// Sets a global variable. If the new value cannot be applied, fails and restores the old one.
     pub(super) fn set_global(&self, name: &'static str, value: Value) -> Result<()> {
         if !LOG_VARIABLES.contains(&name) {
             self.instance.set_global(name, value);
@@ -235,7 +236,7 @@ impl Session {
             _ => value_in(&self.instance.globals(), lookup("slow_query_log_file")?).as_str().to_owned(),
         };
         self.instance.set_global(name, before);
-        // It was right before, and if not, the log has said so.
+        // The old configuration either worked, or its error has already been logged.
         let _ = self.instance.configure_slow_log();
         let refusal = Error::CantWriteSlowLog { path: path.clone(), reason: error.to_string() };
         if name != "slow_query_log_file" {
@@ -245,14 +246,14 @@ impl Session {
         Err(Error::WrongValueForVariable { name: name.to_owned(), value: path })
     }
 
-    /// `FLUSH SLOW LOGS`
+    /// Runs `FLUSH SLOW LOGS`.
     pub(super) async fn reopen_slow_log(&self) -> Result<()> {
         let reopened = self.instance.slow_log.reopen().await;
         reopened.map_err(|error| Error::CantReopenSlowLog { reason: error.to_string() })
     }
 }
 
-/// The table that is read for it: reading it leaves no trace.
+/// Name of the trace table. Queries that read it are not traced.
 const TABLE: &str = "OPTIMIZER_TRACE";
 
 impl Session {

@@ -1,7 +1,8 @@
-//! What GET_LOCK() gives: locks with names, held by a session and known to all SQL servers.
+//! User-level locks (`GET_LOCK()`): named locks that are held by a session and visible to all SQL servers.
 //!
-//! They are pessimistic locks of keys, in a transaction that writes nothing. So the stores do the waiting and find deadlocks, and the
-//! locks of a server that is gone are free when its transactions have expired. As long as a session has one, garbage collection waits.
+//! Each is a pessimistic key lock in a transaction that writes nothing. The stores therefore handle waiting
+//! and deadlock detection, and the locks of a dead server are released when their lock TTL expires. A session
+//! that holds a named lock holds back garbage collection.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,9 +16,13 @@ use rutile_expr::{Error, Result};
 use rutile_proto::codec;
 use tokio::sync::Mutex;
 
-/// Followed by `n` and the name: what is locked; by `c` and the name: the connection that has it; by `s` and its id: a session.
+/// Key prefix. It is followed by one of:
+///
+/// - `n` and the name: the key that is locked.
+/// - `c` and the name: the id of the connection that holds the lock.
+/// - `s` and the start timestamp: the primary key of a session's transaction.
 const PREFIX: &[u8] = b"mlock";
-/// How long one request to the stores waits: then it is looked whether the statement is to end.
+/// Lock wait timeout of one request to the stores. The kill flag is checked between requests.
 const STEP: Duration = Duration::from_millis(500);
 
 /// The named locks of one session.
@@ -30,7 +35,7 @@ pub struct SessionLocks {
 #[derive(Default)]
 struct Held {
     txn: Option<Transaction>,
-    /// How often each was taken.
+    /// Number of times that each lock was acquired.
     times: HashMap<String, u64>,
 }
 
@@ -60,10 +65,10 @@ impl SessionLocks {
         SessionLocks { client, connection, held: Mutex::default() }
     }
 
-    /// The session ends, or begins anew.
+    /// Releases all locks when the session is closed or reset.
     pub async fn give_up(&self) {
         if let Err(error) = self.held.lock().await.end().await {
-            tracing::debug!(connection = self.connection, %error, "named locks stay until they expire");
+            tracing::debug!(connection = self.connection, %error, "failed to release named locks; they are held until they expire");
         }
     }
 
@@ -84,7 +89,7 @@ impl SessionLocks {
         }
         if held.txn.is_none() {
             let txn = self.begin().await?;
-            // What all locks of the session refer to, so that each can be released alone.
+            // Lock a dedicated primary key first, so that each named lock can be released on its own.
             let own = key(b's', &txn.start_ts().await?.0.to_be_bytes());
             txn.lock_keys(vec![own], options(LockWait::NoWait)).await?;
             held.txn = Some(txn);

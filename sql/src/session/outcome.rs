@@ -1,4 +1,4 @@
-//! What a statement answers.
+//! Statement results: OK responses, result sets and session state changes.
 
 use std::sync::Arc;
 
@@ -9,53 +9,53 @@ use rutile_parser::stack::Apart;
 use rutile_planner::context::{Rows, StatementContext};
 use rutile_planner::plan::SchemaRef;
 
-/// What a statement changed in the session that the client wants to know.
+/// A session state change that is reported to the client (`CLIENT_SESSION_TRACK`).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StateChange {
     /// A system variable has a new value.
     Variable {
-        /// Its name.
+        /// Name of the variable.
         name: &'static str,
-        /// Its value as SHOW VARIABLES prints it.
+        /// New value, formatted as in SHOW VARIABLES.
         value: String,
     },
     /// The current database.
     Schema(String),
-    /// Something that a client would have to do again on another connection.
+    /// Session state changed that the client would have to restore on another connection.
     Session,
-    /// The statements that begin such a transaction.
+    /// Statements that start a transaction with the same characteristics.
     Characteristics(String),
-    /// What the transaction has done, in letters.
+    /// Transaction state, in the eight-character format of `session_track_transaction_info`.
     Transaction(String),
 }
 
-/// The numbers of an OK answer.
+/// Contents of an OK packet.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct OkInfo {
-    /// Rows inserted, changed, deleted.
+    /// Number of rows inserted, changed or deleted.
     pub affected_rows: u64,
-    /// Of the AUTO_INCREMENT column.
+    /// Value of the AUTO_INCREMENT column, reported as the last insert id.
     pub insert_id: u64,
-    /// In transaction, autocommit …
+    /// Server status flags, such as in-transaction and autocommit.
     pub status: StatusFlags,
-    /// How many warnings the statement raised.
+    /// Number of warnings that the statement raised.
     pub warnings: u16,
-    /// `Records: 3  Duplicates: 0  Warnings: 0`
+    /// Info string, such as `Records: 3  Duplicates: 0  Warnings: 0`.
     pub info: String,
-    /// What the statement changed in the session.
+    /// Session state changes made by the statement.
     pub state_changes: Vec<StateChange>,
 }
 
-/// What a statement answers.
+/// The result of a statement.
 pub enum QueryResult {
-    /// It is done.
+    /// The statement completed without a result set.
     Ok(OkInfo),
-    /// Rows, still to be computed; then [`Session::finish_rows`].
+    /// Rows that may still have to be computed. Call `Session::finish_rows` after sending them.
     Rows(ResultSet),
 }
 
 impl QueryResult {
-    /// The same, its rows computed on a stack of their own.
+    /// Wraps the row stream so that it is polled on a separate, larger stack.
     pub(super) fn apart(self) -> QueryResult {
         match self {
             QueryResult::Rows(ResultSet { schema, rows: Rows::Stream(rows), context }) => {
@@ -67,12 +67,12 @@ impl QueryResult {
     }
 }
 
-/// A result set on its way to the client.
+/// A result set to send to the client.
 pub struct ResultSet {
-    /// Its columns.
+    /// Column definitions.
     pub schema: SchemaRef,
-    /// Its rows.
+    /// Rows, either materialized or streamed.
     pub rows: Rows,
-    /// The execution they come from.
+    /// Context of the execution that produces the rows.
     pub context: Arc<StatementContext>,
 }

@@ -1,5 +1,5 @@
-//! The shortest path of a prepared point read through the session: what a statement's beginning and end leave behind,
-//! without anything in between.
+//! Fast path for point gets with a cached plan. It reads the row and updates the session state as a normal
+//! statement would, but bypasses dispatch and the executor.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -16,23 +16,24 @@ use crate::plan_cache::CachedPlan;
 use rutile_executor::operator::scan::point_read::{PointRead, PointRow};
 use rutile_planner::context::Isolation;
 
-/// A point read's answer.
+/// The result of a fast-path point get.
 pub struct PointAnswer {
-    /// How its cells are read.
+    /// Describes how to decode the row's columns.
     pub read: Arc<PointRead>,
     /// The row, if there is one.
     pub row: Option<PointRow>,
-    /// What ends the result set.
+    /// Contents of the packet that ends the result set.
     pub ok: OkInfo,
 }
 
 impl Session {
-    /// The short path of a prepared statement, if its last plan has one.
+    /// Returns the point-get fast path of a prepared statement, if its cached plan has one.
     pub fn point_read(&self, id: u32) -> Option<Arc<PointRead>> {
         self.prepared.peek(id)?.plan.as_ref()?.point.clone()
     }
 
-    /// Answers a prepared point read at once. `None`, with nothing done yet, when the statement has to go the usual way.
+    /// Runs a prepared point get synchronously. Returns `None`, without side effects, if the statement must
+    /// take the normal path.
     pub fn try_point_read(&mut self, id: u32, params: &[Datum]) -> Option<PointAnswer> {
         let begun = Instant::now();
         let prepared = self.prepared.peek(id)?;
@@ -43,7 +44,8 @@ impl Session {
         Some(self.point_answer(read, row, now))
     }
 
-    /// The same of a text that need not be parsed.
+    /// Runs a point get from the non-prepared plan cache synchronously. Returns `None` if the statement must
+    /// take the normal path.
     pub fn try_text_point_read(&mut self, hit: &TextHit, text: &[u8]) -> Option<PointAnswer> {
         let begun = Instant::now();
         let (read, row) = self.read_point(hit.cached()?, &hit.params)?;
@@ -80,7 +82,7 @@ impl Session {
             }
             Some(_) => return None,
         };
-        // Whoever changes the schema sees, while this is held, that it is in use.
+        // Pin the schema so that DDL can see that it is in use.
         let pin = self.instance.catalog.pin();
         let schema = &pin.schema;
         if !Arc::ptr_eq(schema, &self.schema()) {
@@ -101,7 +103,7 @@ impl Session {
         Some((read, row))
     }
 
-    /// What a statement leaves behind.
+    /// Updates the session state and counters as the end of a statement does, and builds the result.
     fn point_answer(&mut self, read: Arc<PointRead>, row: Option<PointRow>, now: Instant) -> PointAnswer {
         self.clear_warnings();
         self.state.begin_statement();

@@ -1,5 +1,5 @@
-//! Prepared statements of a session: parsed once, planned when first run, planned again when the schema or the variables a
-//! plan depends on have changed.
+//! Prepared statements of a session and their plan cache. A statement is parsed once, planned on its first
+//! execution, and replanned when the schema, statistics or variables that the plan depends on change.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -27,19 +27,19 @@ use rutile_planner::plan::SchemaRef;
 
 /// One prepared statement.
 pub struct Prepared {
-    /// Its tree.
+    /// Syntax tree.
     pub statement: Arc<Statement>,
-    /// Its text, for the process list.
+    /// SQL text, for the process list.
     pub text: Bytes,
-    /// How many `?` it has.
+    /// Number of `?` placeholders.
     pub params: usize,
-    /// Levels of its tree.
+    /// Depth of the syntax tree.
     pub depth: usize,
-    /// Variables that its hints set.
+    /// Variables set by `SET_VAR` hints.
     pub set_vars: Arc<[SetVar]>,
-    /// The result set's columns as far as known when it was prepared.
+    /// Result columns, as far as they were known at prepare time.
     pub columns: SchemaRef,
-    /// Where its executions are added up.
+    /// Statement summary that accumulates the executions.
     pub summary: Arc<Summary>,
     /// The plan of the last execution.
     pub plan: Option<CachedPlan>,
@@ -49,35 +49,39 @@ pub struct Prepared {
 #[derive(Default)]
 pub struct PreparedStatements {
     by_id: AHashMap<u32, Prepared>,
-    /// Statements of SQL's PREPARE, by name in lower case.
+    /// Ids of the statements created by PREPARE, by lowercase name.
     by_name: AHashMap<String, u32>,
     last_id: u32,
 }
 
 impl PreparedStatements {
-    /// Keeps a statement and gives it a number.
+    /// Stores a statement and returns its new id.
     pub fn add(&mut self, prepared: Prepared) -> u32 {
         self.last_id = self.last_id.wrapping_add(1).max(1);
         self.by_id.insert(self.last_id, prepared);
         self.last_id
     }
 
-    /// The statement with this number; error 1243 names the command that asked.
+    /// Returns the statement with this id.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `UnknownStatement` (1243), naming `operation`, if the id is unknown.
     pub fn get(&mut self, id: u32, operation: &'static str) -> Result<&mut Prepared> {
         self.by_id.get_mut(&id).ok_or_else(|| unknown(id.to_string(), operation))
     }
 
-    /// The statement with this number, if there is one.
+    /// Returns the statement with this id, if there is one.
     pub fn peek(&self, id: u32) -> Option<&Prepared> {
         self.by_id.get(&id)
     }
 
-    /// Forgets a statement; answers whether there was one.
+    /// Removes a statement. Returns whether it existed.
     pub fn remove(&mut self, id: u32) -> bool {
         self.by_id.remove(&id).is_some()
     }
 
-    /// `PREPARE name FROM …`: replaces an older one of the same name; answers whether there was one.
+    /// Stores a statement for `PREPARE name FROM …`. Returns whether it replaced one with the same name.
     pub fn add_named(&mut self, name: &str, prepared: Prepared) -> bool {
         let replaced = self.remove_named(name).is_ok();
         let id = self.add(prepared);
@@ -85,13 +89,21 @@ impl PreparedStatements {
         replaced
     }
 
-    /// The number of a named statement.
+    /// Returns the id of a named statement.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `UnknownStatement` (1243) if the name is unknown.
     pub fn id_of(&self, name: &str, operation: &'static str) -> Result<u32> {
         let id = self.by_name.get(&name.to_lowercase()).copied();
         id.ok_or_else(|| unknown(name.to_owned(), operation))
     }
 
-    /// `DEALLOCATE PREPARE name`
+    /// Removes a statement for `DEALLOCATE PREPARE name`.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `UnknownStatement` (1243) if the name is unknown.
     pub fn remove_named(&mut self, name: &str) -> Result<()> {
         let id = self.by_name.remove(&name.to_lowercase());
         let id = id.ok_or_else(|| unknown(name.to_owned(), "DEALLOCATE PREPARE"))?;
@@ -99,22 +111,22 @@ impl PreparedStatements {
         Ok(())
     }
 
-    /// Everything is planned anew.
+    /// Invalidates all cached plans.
     pub fn forget_plans(&mut self) {
         self.by_id.values_mut().for_each(|prepared| prepared.plan = None);
     }
 
-    /// How many there are.
+    /// Returns the number of prepared statements.
     pub fn len(&self) -> usize {
         self.by_id.len()
     }
 
-    /// Whether there are none.
+    /// Returns whether there are no prepared statements.
     pub fn is_empty(&self) -> bool {
         self.by_id.is_empty()
     }
 
-    /// Forgets all; answers how many there were.
+    /// Removes all statements and returns how many there were.
     pub fn clear(&mut self) -> usize {
         self.by_name.clear();
         let count = self.by_id.len();
@@ -127,7 +139,7 @@ fn unknown(handler: String, operation: &'static str) -> Error {
     Error::UnknownStatement { handler, operation }
 }
 
-/// Whether a statement can be prepared.
+/// Returns whether the statement can be prepared.
 pub fn is_preparable(statement: &Statement) -> bool {
     !matches!(
         statement,
@@ -139,11 +151,15 @@ pub fn is_preparable(statement: &Statement) -> bool {
     )
 }
 
-/// The most `?` one statement has: the protocol counts them in 16 bits.
+/// Maximum number of `?` placeholders in a statement. The protocol encodes the count in 16 bits.
 const PARAMS_MAX: usize = 65_535;
 
 impl Session {
-    /// Parses a text that must be one statement.
+    /// Parses SQL text that must contain exactly one statement.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `Parse` on a syntax error or if more text follows the statement.
     pub fn parse_one(&self, text: &[u8]) -> Result<Parsed> {
         let parsed = parse_first(text, self.settings().parse)?;
         if parsed.end < text.len() {
@@ -154,7 +170,12 @@ impl Session {
         Ok(parsed)
     }
 
-    /// Prepares a text; answers the statement's number.
+    /// Prepares a statement and returns its id.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the statement cannot be parsed, bound or prepared, or with `TooManyPrepared` if
+    /// `max_prepared_stmt_count` is reached.
     pub async fn prepare(&mut self, text: Bytes) -> Result<u32> {
         self.clear_warnings();
         let mut prepared = self.make_prepared(text.clone());
@@ -168,7 +189,7 @@ impl Session {
         Ok(self.prepared.add(prepared))
     }
 
-    /// Forgets a prepared statement, if there is one of this number.
+    /// Deallocates the prepared statement with this id, if there is one.
     pub fn close_prepared(&mut self, id: u32) {
         if self.prepared.remove(id) {
             self.instance.counters.prepared.fetch_sub(1, Ordering::Relaxed);
@@ -209,7 +230,8 @@ impl Session {
         Ok(Prepared { statement, text, params, depth, set_vars, columns, summary, plan: None })
     }
 
-    /// The result columns, as far as they are known without values. What cannot be resolved is refused now, as MySQL does.
+    /// Returns the result columns, as far as they are known without parameter values. As in MySQL, unresolved
+    /// names fail at prepare time.
     fn columns_of(&self, statement: &Statement, params: usize) -> Result<SchemaRef> {
         let planned = matches!(
             statement,
@@ -228,7 +250,7 @@ impl Session {
         }
     }
 
-    /// `PREPARE name FROM 'text' | @var`
+    /// Runs `PREPARE name FROM 'text' | @var`.
     pub(super) fn prepare_named(&mut self, name: &str, source: &PrepareSource) -> Result<()> {
         let text = match source {
             PrepareSource::Text(text) => Bytes::copy_from_slice(text),

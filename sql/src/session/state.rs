@@ -1,4 +1,4 @@
-//! The part of a session that its running statement may look at: what `@@x`, SHOW and information_schema read.
+//! The session state that a running statement can read, through `@@x`, SHOW and `information_schema`.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -25,46 +25,46 @@ use rutile_monitor::statements::Statements;
 use rutile_planner::context::{Environment, Process, VariableScope};
 use rutile_planner::plan::Plan;
 
-/// What a session shares with its running statement.
+/// State that a session shares with its running statement.
 pub struct SessionState {
-    /// The server around it.
+    /// The server instance that owns the session.
     pub instance: Arc<Instance>,
-    /// Its entry in the register.
+    /// The session's entry in the connection registry.
     pub connection: Arc<Connection>,
-    /// Its system variables.
+    /// Session values of the system variables.
     pub variables: RwLock<SessionVariables>,
-    /// `LAST_INSERT_ID()`
+    /// Value of `LAST_INSERT_ID()`.
     pub last_insert_id: Arc<AtomicU64>,
-    /// The account it runs as.
+    /// The account that the session runs as.
     pub account: RwLock<AccountName>,
-    /// The client's host, as accounts name it.
+    /// Client host, in the form used to match accounts.
     pub host: String,
-    /// Its active roles.
+    /// Active roles.
     pub roles: RwLock<BTreeSet<AccountName>>,
-    /// What account and roles may do, as of some version of the accounts.
+    /// Cached privileges of the account and its active roles, as of one accounts version.
     pub granted: RwLock<Arc<Access>>,
     /// TLS version and cipher.
     pub tls: Option<(String, String)>,
-    /// The running statement's plan was made for another one.
+    /// The running statement's plan came from a plan cache.
     pub plan_from_cache: AtomicBool,
-    /// The same of the statement before it.
+    /// The previous statement's plan came from a plan cache.
     pub last_plan_from_cache: AtomicBool,
-    /// Hints of statements of this session alone.
+    /// Session-scoped SQL bindings.
     pub bindings: RwLock<Arc<Bindings>>,
-    /// The running statement's plan obeys hints of a binding.
+    /// The running statement's plan uses the hints of a binding.
     pub plan_from_binding: AtomicBool,
-    /// The same of the statement before it.
+    /// The previous statement's plan used the hints of a binding.
     pub last_plan_from_binding: AtomicBool,
     /// Text and plan of the last statement under `optimizer_trace`.
     pub optimizer_trace: Mutex<Option<(String, String)>>,
-    /// What the statement before the running one remarked.
+    /// Warnings of the previous statement.
     pub previous_remarks: Mutex<Vec<Warning>>,
-    /// How many more it had (`max_error_count`).
+    /// Number of the previous statement's warnings that were dropped because of `max_error_count`.
     pub unkept_remarks: AtomicU64,
 }
 
 impl SessionState {
-    /// What it may do at present.
+    /// Returns the session's current privileges.
     pub fn access(&self) -> Arc<Access> {
         let known = Arc::clone(&self.granted.read());
         if known.version == self.instance.catalog.accounts_version() || self.instance.config.skip_grant_tables
@@ -74,7 +74,7 @@ impl SessionState {
         self.renew_access()
     }
 
-    /// Looks the account and its roles up again.
+    /// Reloads the privileges of the account and its roles.
     fn renew_access(&self) -> Arc<Access> {
         let schema = self.instance.catalog.snapshot();
         let access = Access::new(schema.accounts(), &self.account.read(), &self.roles.read(), &self.host);
@@ -83,7 +83,7 @@ impl SessionState {
         access
     }
 
-    /// `CURRENT_ROLE()`
+    /// Returns the value of `CURRENT_ROLE()`.
     pub fn current_role(&self) -> String {
         let roles = self.roles.read();
         let mut roles: Vec<&AccountName> = roles.iter().collect();
@@ -92,7 +92,7 @@ impl SessionState {
         if roles.is_empty() { "NONE".to_owned() } else { roles.join(",") }
     }
 
-    /// SET ROLE
+    /// Replaces the active roles, for SET ROLE.
     pub fn take_roles(&self, roles: BTreeSet<AccountName>) {
         *self.roles.write() = roles;
         if !self.instance.config.skip_grant_tables {
@@ -100,7 +100,7 @@ impl SessionState {
         }
     }
 
-    /// Somebody logs in, with the roles that they begin with.
+    /// Sets the account at login and activates its initial roles.
     pub fn take_account(&self, account: AccountName) {
         let schema = self.instance.catalog.snapshot();
         let known = schema.accounts().get(&account);
@@ -116,7 +116,7 @@ impl SessionState {
         self.take_roles(roles);
     }
 
-    /// A statement begins.
+    /// Moves the per-statement plan flags to their `last_` counterparts at the start of a statement.
     pub fn begin_statement(&self) {
         let last = self.plan_from_cache.swap(false, Ordering::Relaxed);
         self.last_plan_from_cache.store(last, Ordering::Relaxed);
@@ -124,7 +124,7 @@ impl SessionState {
         self.last_plan_from_binding.store(last, Ordering::Relaxed);
     }
 
-    /// A variable whose value is computed when read.
+    /// Returns the value of a variable that is computed on read.
     fn computed(&self, name: &str) -> Option<Value> {
         let count = |errors: bool| {
             let remarks = self.previous_remarks.lock();
@@ -155,7 +155,11 @@ impl SessionState {
         }
     }
 
-    /// The value of `@@[scope.]name`.
+    /// Returns the value of `@@[scope.]name`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the variable is unknown, or with `IncorrectVariableScope` if it does not exist in that scope.
     pub fn value(&self, scope: Option<VariableScope>, name: &str) -> Result<Value> {
         let variable = lookup(name)?;
         let wrong_scope = |scope| Error::IncorrectVariableScope { name: variable.name.to_owned(), scope };

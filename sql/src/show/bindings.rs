@@ -1,4 +1,4 @@
-//! SHOW BINDINGS; the columns are TiDB's.
+//! SHOW BINDINGS, with TiDB's columns.
 
 use rutile_expr::types::Collation;
 
@@ -10,6 +10,7 @@ use rutile_planner::context::StatementContext;
 const TITLES: &str = "Original_sql:text Bind_sql:text Default_db:64 Status:16 Create_time Update_time Charset:64 Collation:64 Source:16 \
                       Sql_digest:64";
 
+/// Lists the global or session bindings.
 pub fn bindings(global: bool, ctx: &StatementContext) -> ResultSet {
     let own = ctx.environment.bindings();
     let bindings = if global { ctx.schema.bindings() } else { &own };

@@ -12,7 +12,11 @@ use rutile_planner::binder;
 use rutile_planner::binder::BindContext;
 use rutile_planner::context::StatementContext;
 
-/// The columns of a table.
+/// Lists the columns of a table.
+///
+/// # Errors
+///
+/// Fails if the table does not exist or is an invalid view.
 pub fn columns(name: &ObjectName, full: bool, ctx: &StatementContext) -> Result<ResultSet> {
     let (database, table) = table_of(name, ctx)?;
     let names = BindContext { statement: ctx, param_types: &[] };
@@ -50,7 +54,11 @@ pub fn columns(name: &ObjectName, full: bool, ctx: &StatementContext) -> Result<
     Ok(ResultSet::empty(titles).with_rows(rows))
 }
 
-/// The indexes of a table, a row per column of each.
+/// Lists the indexes of a table, with one row per index column.
+///
+/// # Errors
+///
+/// Fails if the database or table does not exist.
 pub fn indexes(name: &ObjectName, ctx: &StatementContext) -> Result<ResultSet> {
     let (_, table) = table_of(name, ctx)?;
     let mut rows = Vec::new();

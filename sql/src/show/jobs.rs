@@ -1,4 +1,5 @@
-//! ADMIN SHOW DDL JOBS: changes of the schema that are under way, and the last ones before. The first columns are TiDB's.
+//! ADMIN SHOW DDL JOBS: running DDL jobs and the most recently finished ones. The leading columns match
+//! TiDB's.
 
 use rutile_client::Timestamp;
 use rutile_expr::types::{Datum, FieldType};
@@ -11,13 +12,17 @@ use rutile_error::Result;
 use rutile_executor::system_tables::{os, s, time_of, u};
 use rutile_planner::context::StatementContext;
 
-/// So many jobs that are over are shown, if no number is asked for.
+/// Default number of finished jobs to show.
 const OVER_SHOWN: u64 = 10;
 const TITLES: &str = "JOB_ID:n DB_NAME:64 TABLE_NAME:64 JOB_TYPE:64 SCHEMA_STATE:64 SCHEMA_ID:n TABLE_ID:n ROW_COUNT:n \
                       CREATE_TIME START_TIME END_TIME STATE:64 PERCENT:n ROWS_PER_SECOND:n SECONDS_LEFT:n ERROR:text \
                       QUERY:text";
 
-/// All that run, and so many that are over.
+/// Lists all running jobs and up to `finished_limit` finished ones.
+///
+/// # Errors
+///
+/// Fails if the jobs cannot be read from the cluster.
 pub async fn jobs(over: Option<u64>, ctx: &StatementContext) -> Result<ResultSet> {
     let snapshot = ctx.client.snapshot(Timestamp::MAX);
     let (done, running): (Vec<Job>, Vec<Job>) =

@@ -1,4 +1,4 @@
-//! SHOW and DESCRIBE: result sets in MySQL's words, made from the catalog and the server's own state.
+//! SHOW and DESCRIBE: MySQL-compatible result sets built from the catalog and the server's state.
 
 mod bindings;
 mod columns;
@@ -16,6 +16,11 @@ use rutile_planner::context::{Output, StatementContext, VariableScope};
 use result::ResultSet;
 
 /// Runs SHOW or DESCRIBE.
+///
+/// # Errors
+///
+/// Fails if a named object does not exist, access is denied, the filter is invalid or the metadata cannot be
+/// read.
 pub async fn execute(statement: &Statement, ctx: &StatementContext) -> Result<Output> {
     match statement {
         Statement::Show(show) => {
@@ -36,7 +41,7 @@ pub async fn execute(statement: &Statement, ctx: &StatementContext) -> Result<Ou
     }
 }
 
-/// The pattern after LIKE, which some titles repeat.
+/// Returns the LIKE pattern, which some column titles include.
 fn pattern(filter: &Option<ShowFilter>) -> Option<String> {
     match filter {
         Some(ShowFilter::Like(pattern)) => Some(String::from_utf8_lossy(pattern).into_owned()),
@@ -88,7 +93,7 @@ async fn rows(what: &ShowWhat, pattern: Option<String>, ctx: &StatementContext) 
     }
 }
 
-/// Result sets of things there are none of.
+/// Returns the empty result set for a kind of object that Rutile does not have.
 fn nothing(what: &ShowWhat) -> ResultSet {
     use ShowWhat as W;
     ResultSet::empty(match what {
@@ -128,7 +133,7 @@ fn scope_of(scope: Option<VarScope>) -> VariableScope {
     }
 }
 
-/// The database FROM names, or the current one, in the spelling it was created with.
+/// Returns the database named by FROM, or the current one, spelled as it was created.
 fn database_of(name: Option<&String>, ctx: &StatementContext) -> Result<String> {
     let name = match name {
         Some(name) => name.as_str(),
@@ -140,7 +145,7 @@ fn database_of(name: Option<&String>, ctx: &StatementContext) -> Result<String> 
     }
 }
 
-/// A table that is named.
+/// Resolves a table name.
 fn table_of<'a>(
     name: &ObjectName,
     ctx: &'a StatementContext,

@@ -1,4 +1,4 @@
-//! A result set being made: columns, rows, and the filter of LIKE or WHERE.
+//! Builder for SHOW result sets: columns, rows and the LIKE or WHERE filter.
 
 use std::sync::Arc;
 
@@ -17,17 +17,19 @@ use rutile_planner::binder::BindContext;
 use rutile_planner::context::{Output, Rows, StatementContext};
 use rutile_planner::plan::schema::{OutputColumn, Schema};
 
-/// Characters of a text column whose length is not otherwise known.
+/// Default length of a text column, in characters.
 const TEXT_LENGTH: u32 = 1024;
 
+/// The columns and unfiltered rows of a SHOW statement.
 pub struct ResultSet {
     pub columns: Vec<(String, FieldType)>,
     pub rows: Vec<Vec<Datum>>,
 }
 
 impl ResultSet {
-    /// Columns from a list of titles: text, behind `:` its length in characters, or `text` for a long one, `int` and `n` for
-    /// numbers; `~` stands for a blank.
+    /// Creates an empty result from space-separated column specifications of the form `title[:type]`. The
+    /// type is a length in characters, `text` for a long text, or `int` or `n` for an integer. A `~` in a
+    /// title stands for a space.
     pub fn empty(titles: &str) -> ResultSet {
         let column = |word: &str| {
             let (title, kind) = word.split_once(':').unwrap_or((word, ""));
@@ -42,7 +44,7 @@ impl ResultSet {
         ResultSet { columns: titles.split_ascii_whitespace().map(column).collect(), rows: Vec::new() }
     }
 
-    /// The same with rows. A column in which no NULL stands is NOT NULL, but for a column's default.
+    /// Sets the rows. A column that contains no NULL is marked NOT NULL, except for `Default`.
     pub fn with_rows(mut self, rows: Vec<Vec<Datum>>) -> ResultSet {
         for (i, (title, ty)) in self.columns.iter_mut().enumerate() {
             ty.not_null = title != "Default" && rows.iter().all(|row| !row[i].is_null());
@@ -51,7 +53,11 @@ impl ResultSet {
         self
     }
 
-    /// Keeps the rows LIKE (on the first column) or WHERE (on any) let through.
+    /// Filters the rows with LIKE (on the first column) or WHERE (on any column).
+    ///
+    /// # Errors
+    ///
+    /// Fails if the condition cannot be bound or evaluated.
     pub fn filtered(self, filter: Option<&ShowFilter>, ctx: &StatementContext) -> Result<Filtered> {
         let types: Vec<(&str, &FieldType)> =
             self.columns.iter().map(|(title, ty)| (title.as_str(), ty)).collect();
@@ -74,7 +80,11 @@ impl ResultSet {
         Ok(Filtered { columns: self.columns, rows })
     }
 
-    /// All rows.
+    /// Returns all rows as statement output.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the rows cannot be converted to the column types.
     pub fn output(self) -> Result<Output> {
         let types: Vec<(&str, &FieldType)> =
             self.columns.iter().map(|(title, ty)| (title.as_str(), ty)).collect();
@@ -82,7 +92,7 @@ impl ResultSet {
         Filtered { columns: self.columns, rows }.output()
     }
 
-    /// The columns as a table's, for binding a condition.
+    /// Describes the columns as a table, so that a condition can be bound against them.
     fn as_table(&self) -> TableInfo {
         let column = |(position, (title, ty)): (usize, &(String, FieldType))| ColumnInfo {
             id: ColumnId(position as i64 + 1),
@@ -132,6 +142,11 @@ pub struct Filtered {
 }
 
 impl Filtered {
+    /// Returns the rows as statement output.
+    ///
+    /// # Errors
+    ///
+    /// Currently never fails.
     pub fn output(self) -> Result<Output> {
         let column = |(id, (title, ty)): (usize, (String, FieldType))| OutputColumn::computed(id, title, ty);
         let schema = Schema::new(self.columns.into_iter().enumerate().map(column).collect());

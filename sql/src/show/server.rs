@@ -1,4 +1,4 @@
-//! SHOW of what the server is and does.
+//! SHOW statements for server state: variables, status, warnings, processes, grants and capabilities.
 
 use rutile_expr::context::Level;
 use rutile_expr::types::{Datum, FieldType};
@@ -11,16 +11,16 @@ use rutile_executor::system_tables::{os, s, server, u};
 use rutile_parser::ast::{Account, ShowWhat};
 use rutile_planner::context::StatementContext;
 
-/// Characters of a statement in SHOW PROCESSLIST without FULL.
+/// Maximum statement length in SHOW PROCESSLIST without FULL, in characters.
 const INFO_LENGTH_MAX: usize = 100;
 
-/// Variables and status.
+/// Builds the name-value result of SHOW VARIABLES and SHOW STATUS.
 pub fn pairs(pairs: Vec<(String, String)>) -> ResultSet {
     let rows = pairs.into_iter().map(|(name, value)| vec![s(name), s(value)]).collect();
     ResultSet::empty("Variable_name:64 Value:1024").with_rows(rows)
 }
 
-/// Warnings, or only the errors among them, or their number.
+/// Lists or counts the previous statement's warnings, or only its errors.
 pub fn warnings(
     count: bool,
     limit: Option<(u64, u64)>,
@@ -69,7 +69,11 @@ pub fn process_list(full: bool, ctx: &StatementContext) -> ResultSet {
         .with_rows(rows.collect())
 }
 
-/// The grants of an account, or the session's own.
+/// Lists the grants of `user`, or of the current account.
+///
+/// # Errors
+///
+/// Fails if access is denied, the account does not exist (1141) or a USING role is not granted to it (3530).
 pub fn grants(user: Option<&Account>, using: &[Account], ctx: &StatementContext) -> Result<ResultSet> {
     let access = ctx.environment.access();
     let name = named(user, &access);
@@ -96,6 +100,10 @@ pub fn grants(user: Option<&Account>, using: &[Account], ctx: &StatementContext)
 }
 
 /// `SHOW CREATE USER`
+///
+/// # Errors
+///
+/// Fails if access is denied or the account does not exist.
 pub fn create_user(user: Option<&Account>, ctx: &StatementContext) -> Result<ResultSet> {
     let access = ctx.environment.access();
     let name = named(user, &access);
@@ -119,6 +127,10 @@ fn named(user: Option<&Account>, access: &Access) -> AccountName {
 }
 
 /// `SHOW ENGINE name STATUS`
+///
+/// # Errors
+///
+/// Fails with `UnknownStorageEngine` for any engine other than InnoDB.
 pub fn engine(name: &str, what: &str) -> Result<ResultSet> {
     if !name.eq_ignore_ascii_case("innodb") {
         return Err(Error::UnknownStorageEngine { engine: name.into() });
@@ -134,7 +146,8 @@ pub fn engine(name: &str, what: &str) -> Result<ResultSet> {
     Ok(ResultSet::empty("Type:10 Name:512 Status").with_rows(rows))
 }
 
-/// Lists of what the server offers; some as in information_schema with the columns in another order.
+/// Lists the supported character sets, collations, engines, plugins or privileges. Some reuse the
+/// `information_schema` rows with the columns reordered.
 pub fn list(what: &ShowWhat) -> ResultSet {
     match what {
         ShowWhat::CharacterSet => {
@@ -158,7 +171,7 @@ pub fn list(what: &ShowWhat) -> ResultSet {
     }
 }
 
-/// Rows in the order of the names in their first column.
+/// Sorts rows by the name in their first column.
 fn by_name(mut rows: Vec<Vec<Datum>>) -> Vec<Vec<Datum>> {
     rows.sort_by_cached_key(|row| row[0].as_str().unwrap_or_default().to_ascii_uppercase());
     rows

@@ -1,4 +1,4 @@
-//! SHOW STATS_META, STATS_HISTOGRAMS and STATS_HEALTHY: what the optimizer knows, in TiDB's titles.
+//! SHOW STATS_META, STATS_HISTOGRAMS and STATS_HEALTHY: optimizer statistics, with TiDB's column names.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use rutile_catalog::statistics::TableStats;
 use rutile_executor::system_tables::{s, time_of, u};
 use rutile_planner::context::StatementContext;
 
-/// The stored tables that the account sees, with what is known of them.
+/// Returns the base tables that are visible to the account, with their statistics.
 fn tables(ctx: &StatementContext) -> Vec<(String, Arc<TableInfo>, Arc<TableStats>)> {
     let access = ctx.environment.access();
     let mut found = Vec::new();
@@ -23,7 +23,7 @@ fn tables(ctx: &StatementContext) -> Vec<(String, Arc<TableInfo>, Arc<TableStats
     found
 }
 
-/// When a table was analyzed.
+/// Returns the time of the table's last ANALYZE, or NULL.
 fn analyzed(stats: &TableStats, ctx: &StatementContext) -> Datum {
     match stats.is_guess() {
         true => Datum::Null,

@@ -1,4 +1,4 @@
-//! SHOW of databases and tables, and the statements that create them.
+//! SHOW DATABASES, TABLES, TABLE STATUS and CREATE.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ use rutile_planner::binder;
 use rutile_planner::binder::BindContext;
 use rutile_planner::context::StatementContext;
 
-/// A title that repeats the pattern after LIKE.
+/// Appends the LIKE pattern to a column title.
 fn title(base: String, pattern: Option<String>) -> String {
     match pattern {
         Some(pattern) => format!("{base} ({pattern})"),
@@ -33,6 +33,9 @@ pub fn databases(pattern: Option<String>, ctx: &StatementContext) -> ResultSet {
     ResultSet { columns, rows: seen.map(|entry| vec![s(&entry.info.name)]).collect() }
 }
 
+/// # Errors
+///
+/// Fails with `BadDb` if the database does not exist.
 pub fn tables(
     full: bool,
     database: &str,
@@ -56,6 +59,9 @@ pub fn tables(
     Ok(ResultSet { columns, rows: rows.collect() })
 }
 
+/// # Errors
+///
+/// Fails if the database does not exist, or if row counts or auto-increment values cannot be read.
 pub async fn table_status(database: &str, ctx: &StatementContext) -> Result<ResultSet> {
     let entry = ctx.schema.database(database).ok_or_else(|| Error::BadDb { db: database.into() })?;
     let mut rows = Vec::new();
@@ -101,7 +107,7 @@ pub async fn table_status(database: &str, ctx: &StatementContext) -> Result<Resu
     Ok(result)
 }
 
-/// Of a view nothing is known but when it was made.
+/// Returns the status row of a view, which has only a name, creation time and comment.
 fn view_status(database: &str, table: &Arc<TableInfo>, ctx: &StatementContext) -> Vec<Datum> {
     let mut row = vec![Datum::Null; 18];
     row[0] = s(&table.name);
@@ -117,6 +123,9 @@ fn view_status(database: &str, table: &Arc<TableInfo>, ctx: &StatementContext) -
     row
 }
 
+/// # Errors
+///
+/// Fails if the table does not exist or its auto-increment value cannot be read.
 pub async fn create_table(name: &ObjectName, ctx: &StatementContext) -> Result<ResultSet> {
     let (database, table) = table_of(name, ctx)?;
     if table.kind == TableKind::View {
@@ -130,6 +139,9 @@ pub async fn create_table(name: &ObjectName, ctx: &StatementContext) -> Result<R
     Ok(ResultSet::empty("Table:64 Create~Table").with_rows(vec![row]))
 }
 
+/// # Errors
+///
+/// Fails if the view does not exist, or with `WrongObject` if it is a table.
 pub fn create_view(name: &ObjectName, ctx: &StatementContext) -> Result<ResultSet> {
     let (entry, table) = table_of(name, ctx)?;
     let database = &entry.info.name;
@@ -146,6 +158,9 @@ pub fn create_view(name: &ObjectName, ctx: &StatementContext) -> Result<ResultSe
         .with_rows(vec![row]))
 }
 
+/// # Errors
+///
+/// Fails with `BadDb` if the database does not exist.
 pub fn create_database(name: &str, if_not_exists: bool, ctx: &StatementContext) -> Result<ResultSet> {
     let entry = ctx.schema.database(name).ok_or_else(|| Error::BadDb { db: name.into() })?;
     let row = vec![s(&entry.info.name), s(show_create::database(&entry.info, if_not_exists))];

@@ -1,4 +1,4 @@
-//! SHOW BACKUPS, RESTORES and IMPORTS, and what BACKUP and RESTORE answer.
+//! SHOW BACKUPS, RESTORES and IMPORTS, and the result sets of BACKUP and RESTORE.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use rutile_error::Result;
 use rutile_executor::system_tables::{os, s, u};
 use rutile_planner::context::{Output, StatementContext};
 
-/// Continuous backups, then those of a kind that run, and the last ones.
+/// Lists continuous backups, followed by the running and most recent tasks of this kind.
 pub(super) async fn tasks(kind: &str, ctx: &StatementContext) -> Result<ResultSet> {
     let mut rows = Vec::new();
     for log in Log::list(&ctx.client).await?.iter().filter(|_| kind == "BACKUP") {
@@ -35,7 +35,11 @@ pub(super) async fn tasks(kind: &str, ctx: &StatementContext) -> Result<ResultSe
         .with_rows(rows))
 }
 
-/// One row.
+/// Builds the single-row result of a finished BACKUP or RESTORE.
+///
+/// # Errors
+///
+/// Fails if the row cannot be converted to the column types.
 pub fn done(done: &Done, took: Duration) -> Result<Output> {
     let checksum = os(done.checksum.map(|checksum| format!("{checksum:016x}")));
     let row = vec![

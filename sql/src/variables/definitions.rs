@@ -1,37 +1,37 @@
-//! Every system variable this server knows: its name, scopes, type and default. MySQL's names and defaults, except where the
-//! comment says otherwise.
+//! Definitions of all system variables: name, scopes, type and default. Names and defaults are MySQL's unless
+//! a comment says otherwise.
 
-/// Where a variable has values.
+/// The scopes in which a variable exists.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Scopes {
     /// One value for the server.
     Global,
-    /// One per session, no global.
+    /// One value per session, with no global value.
     Session,
-    /// A global one, copied into each new session.
+    /// A global value that is copied into each new session.
     Both,
 }
 
-/// What values a variable takes.
+/// The type of a variable.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Kind {
     /// ON or OFF.
     Bool,
-    /// A number within bounds; what lies outside is cut, with a warning.
+    /// An integer within bounds. Values outside them are clamped, with a warning.
     UInt(u64, u64),
     /// A floating point number within bounds.
     Double(f64, f64),
-    /// One of these words, or its number.
+    /// One of these words, or its index.
     Enum(&'static [&'static str]),
     /// Any text.
     Text,
-    /// Some of these words, or the sum of their bits; at least one.
+    /// A non-empty subset of these words, or its bit mask.
     Set(&'static [&'static str]),
-    /// Switches, `a=on,b=off`: SET changes those that it names.
+    /// Switches in the form `a=on,b=off`. SET changes only those that it names.
     Flags,
     /// A character set's name.
     Charset,
-    /// As `Charset`, or NULL.
+    /// Like `Charset`, but may be NULL.
     CharsetOrNull,
     /// A collation's name.
     Collation,
@@ -51,7 +51,8 @@ pub enum Kind {
     FixedText,
 }
 
-/// MySQL's switches. They are kept for clients that read them back; the optimizer has hints instead.
+/// Default of MySQL's `optimizer_switch`. The value is stored for clients that read it back, but the
+/// optimizer ignores it and uses hints instead.
 const OPTIMIZER_SWITCH: &str = "index_merge=on,index_merge_union=on,index_merge_sort_union=on,\
     index_merge_intersection=on,engine_condition_pushdown=on,index_condition_pushdown=on,mrr=on,\
     mrr_cost_based=on,block_nested_loop=on,batched_key_access=off,materialization=on,semijoin=on,loosescan=on,\
@@ -60,7 +61,7 @@ const OPTIMIZER_SWITCH: &str = "index_merge=on,index_merge_union=on,index_merge_
     subquery_to_derived=off,prefer_ordering_index=on,hypergraph_optimizer=off,derived_condition_pushdown=on,\
     hash_set_operations=on";
 
-/// In MySQL's order, as SET takes their numbers, too.
+/// Listed in MySQL's order, because SET also accepts an index.
 const BLOCK_ENCRYPTION_MODES: &[&str] = &[
     "aes-128-ecb",
     "aes-192-ecb",
@@ -85,15 +86,15 @@ const BLOCK_ENCRYPTION_MODES: &[&str] = &[
 /// One system variable.
 #[derive(Debug)]
 pub struct Variable {
-    /// In lower case.
+    /// Lowercase name.
     pub name: &'static str,
-    /// Where it has values.
+    /// Scopes in which the variable exists.
     pub scopes: Scopes,
-    /// What values it takes.
+    /// Type of the variable.
     pub kind: Kind,
-    /// As SHOW VARIABLES prints it.
+    /// Default value, formatted as in SHOW VARIABLES.
     pub default: &'static str,
-    /// SET refuses it.
+    /// The variable cannot be changed with SET.
     pub read_only: bool,
 }
 
@@ -109,7 +110,7 @@ const fn session(name: &'static str, kind: Kind, default: &'static str) -> Varia
     Variable { name, scopes: Scopes::Session, kind, default, read_only: false }
 }
 
-/// A global one that SET refuses.
+/// Defines a read-only global variable.
 const fn fixed(name: &'static str, kind: Kind, default: &'static str) -> Variable {
     Variable { name, scopes: Scopes::Global, kind, default, read_only: true }
 }
@@ -122,7 +123,7 @@ use Kind::{
 const ANY: Kind = UInt(0, u64::MAX);
 const YEAR_SECONDS: u64 = 31_536_000;
 
-/// All of them, in alphabetical order.
+/// All system variables, in alphabetical order.
 pub const VARIABLES: &[Variable] = &[
     global("activate_all_roles_on_login", Bool, "OFF"),
     global("authentication_policy", FixedText, "*,,"),
@@ -172,13 +173,13 @@ pub const VARIABLES: &[Variable] = &[
     both("eq_range_index_dive_limit", UInt(0, 4_294_967_295), "200"),
     session("error_count", UInt(0, 65_535), "0"),
     global("event_scheduler", Enum(&["OFF", "ON", "DISABLED"]), "OFF"),
-    // Ours has a row for each operator; MySQL's for each table.
+    // Rutile's default format has one row per operator, whereas MySQL's has one per table.
     both(
         "explain_format",
         Enum(&["TRADITIONAL", "TREE", "JSON", "TRADITIONAL_STRICT", "ROW", "BRIEF"]),
         "ROW",
     ),
-    // As in the version that we name: tools expect it.
+    // Matches the advertised MySQL version, as tools expect.
     both("explain_json_format_version", UInt(1, 2), "1"),
     both("explicit_defaults_for_timestamp", FixedBool, "ON"),
     session("external_user", Text, ""),
@@ -196,7 +197,7 @@ pub const VARIABLES: &[Variable] = &[
     global("gtid_mode", FixedText, "OFF"),
     session("gtid_next", FixedText, "AUTOMATIC"),
     fixed("gtid_owned", Text, ""),
-    // What a dump says of the transactions it holds is kept, nothing more.
+    // The value set by a dump is stored but has no effect.
     global("gtid_purged", Text, ""),
     fixed("have_compress", Text, "NO"),
     fixed("have_dynamic_loading", Text, "NO"),
@@ -242,7 +243,8 @@ pub const VARIABLES: &[Variable] = &[
     global("key_buffer_size", ANY, "8388608"),
     fixed("large_files_support", Bool, "ON"),
     session("last_insert_id", ANY, "0"),
-    // Of this server: the plan of the statement before obeyed a binding; it was made for another statement.
+    // Not in MySQL: whether the previous statement's plan used a binding, and whether it came from a plan
+    // cache.
     Variable {
         name: "last_plan_from_binding",
         scopes: Scopes::Session,
@@ -274,7 +276,7 @@ pub const VARIABLES: &[Variable] = &[
     both("long_query_time", Double(0.0, 31_536_000.0), "10.000000"),
     both("low_priority_updates", Bool, "OFF"),
     fixed("lower_case_file_system", Bool, "OFF"),
-    // Names are found in any letter case, and keep the case they were given.
+    // Names are compared case-insensitively and stored as given.
     fixed("lower_case_table_names", ANY, "2"),
     global("mandatory_roles", Text, ""),
     both("max_allowed_packet", UInt(1024, 1 << 30), "67108864"),
@@ -346,26 +348,30 @@ pub const VARIABLES: &[Variable] = &[
     global("require_secure_transport", Bool, "OFF"),
     both("restrict_fk_on_non_standard_key", FixedBool, "ON"),
     session("resultset_metadata", FixedText, "FULL"),
-    // Tables are analyzed when so much of them has changed, from so many rows on.
+    // Auto-analyze runs when the given ratio of a table has changed and the table has at least the minimum
+    // number of rows.
     global("rutile_auto_analyze", Bool, "ON"),
     global("rutile_auto_analyze_min_rows", UInt(1, u64::MAX), "1000"),
     global("rutile_auto_analyze_ratio", Double(0.0, 100.0), "0.5"),
-    // Of this server: whether stores filter, group and sort their rows; off moves all rows here.
+    // Pushes filters, aggregation and sorting down to the stores. If off, all rows are sent to the SQL
+    // server.
     both("rutile_coprocessor", Bool, "ON"),
-    // Of this server: after ANALYZE a SELECT keeps its plan until the new one has shown to be faster.
+    // Plan baselines: after ANALYZE, a SELECT keeps its plan until the new one is verified to be faster.
     both("rutile_keep_plans", Bool, "ON"),
-    // Of this server: bytes that one statement may take.
+    // Memory quota of one statement, in bytes.
     both("rutile_mem_quota_query", UInt(1 << 20, u64::MAX), "1073741824"),
-    // Of this server: seconds; SELECT outside a transaction may read data of this long ago, from any replica. 0: of now.
+    // Staleness in seconds. A SELECT outside a transaction may read data this old from any replica. 0
+    // disables stale reads.
     both("rutile_read_staleness", UInt(0, 86_400), "0"),
-    // Of this server: which replicas SELECT reads.
+    // Replicas that SELECT reads from.
     both("rutile_replica_read", Enum(&["leader", "follower", "leader-and-follower"]), "leader"),
-    // Of this server: regions that one scan reads at once.
+    // Enables the coprocessor cache. `rutile_scan_concurrency` is the number of regions that one scan reads
+    // in parallel.
     both("rutile_result_cache", Bool, "ON"),
     both("rutile_scan_concurrency", UInt(1, 256), "8"),
-    // A text whose values alone are new is not planned again.
+    // Enables the non-prepared plan cache.
     both("rutile_text_plan_cache", Bool, "ON"),
-    // Of this server: whether BEGIN starts a pessimistic or an optimistic transaction.
+    // Selects whether BEGIN starts a pessimistic or an optimistic transaction.
     both("rutile_txn_mode", Enum(&["pessimistic", "optimistic"]), "pessimistic"),
     global("schema_definition_cache", UInt(256, 524_288), "256"),
     fixed("secure_file_priv", CharsetOrNull, "NULL"),
@@ -441,7 +447,7 @@ pub const VARIABLES: &[Variable] = &[
     both("transaction_isolation", Isolation, "REPEATABLE-READ"),
     both("transaction_prealloc_size", ANY, "4096"),
     both("transaction_read_only", Bool, "OFF"),
-    // The names of MySQL 5.7, which older drivers still read and set.
+    // MySQL 5.7 names, which older drivers still read and set.
     both("tx_isolation", Isolation, "REPEATABLE-READ"),
     both("tx_read_only", Bool, "OFF"),
     both("unique_checks", Bool, "ON"),
@@ -457,7 +463,7 @@ pub const VARIABLES: &[Variable] = &[
     both("windowing_use_high_precision", Bool, "ON"),
 ];
 
-/// The variable with this name in any letter case.
+/// Looks up a variable by name, ignoring case.
 pub fn find(name: &str) -> Option<&'static Variable> {
     VARIABLES.iter().find(|variable| variable.name.eq_ignore_ascii_case(name))
 }

@@ -19,7 +19,7 @@ use rutile_planner::context::{Isolation, PlanSettings, VariableScope};
 /// A variable's value.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Value {
-    /// Only of `CharsetOrNull`.
+    /// Used only by `CharsetOrNull` variables.
     Null,
     /// ON or OFF.
     Bool(bool),
@@ -27,17 +27,17 @@ pub enum Value {
     UInt(u64),
     /// A floating point number.
     Double(f64),
-    /// Everything else.
+    /// A value of any other type.
     Text(Arc<str>),
 }
 
 impl Value {
-    /// A text.
+    /// Creates a text value.
     pub fn text(text: impl Into<Arc<str>>) -> Value {
         Value::Text(text.into())
     }
 
-    /// As SHOW VARIABLES prints it.
+    /// Formats the value as in SHOW VARIABLES.
     pub fn show(&self) -> String {
         match self {
             Value::Null => String::new(),
@@ -48,7 +48,7 @@ impl Value {
         }
     }
 
-    /// As `SELECT @@x` gives it, with its type.
+    /// Returns the value and type that `SELECT @@x` produces.
     pub fn datum(&self) -> (Datum, FieldType) {
         let text = |text: &str| FieldType::varchar(text.chars().count() as u32, Collation::Utf8mb3GeneralCi);
         match self {
@@ -60,7 +60,7 @@ impl Value {
         }
     }
 
-    /// The number of a `UInt`, 0 of anything else.
+    /// Returns the value as an integer: the number of a `UInt`, 0 or 1 for a `Bool`, and 0 otherwise.
     pub fn as_u64(&self) -> u64 {
         match self {
             Value::UInt(number) => *number,
@@ -69,21 +69,25 @@ impl Value {
         }
     }
 
-    /// Whether it is ON.
+    /// Returns whether the value is ON.
     pub fn is_on(&self) -> bool {
         matches!(self, Value::Bool(true))
     }
 
-    /// The text, empty for what is none.
+    /// Returns the text, or an empty string for other types.
     pub fn as_str(&self) -> &str {
         if let Value::Text(text) = self { text } else { "" }
     }
 }
 
-/// The values that differ from the table's defaults.
+/// Variable values that override the compiled-in defaults.
 pub type Values = AHashMap<&'static str, Value>;
 
-/// The variable of this name, or error 1193.
+/// Looks up a variable by name.
+///
+/// # Errors
+///
+/// Fails with `UnknownVariable` (1193) if there is none.
 pub fn lookup(name: &str) -> Result<&'static Variable> {
     find(name).ok_or_else(|| Error::UnknownVariable { name: name.to_owned() })
 }
@@ -92,14 +96,14 @@ fn default_of(variable: &Variable) -> Value {
     let text = variable.default;
     match variable.kind {
         Kind::Bool | Kind::FixedBool => Value::Bool(matches!(text, "ON" | "YES")),
-        Kind::UInt(..) => Value::UInt(text.parse().expect("the table's defaults are numbers")),
-        Kind::Double(..) => Value::Double(text.parse().expect("the table's defaults are numbers")),
+        Kind::UInt(..) => Value::UInt(text.parse().expect("default of a numeric variable is a number")),
+        Kind::Double(..) => Value::Double(text.parse().expect("default of a numeric variable is a number")),
         Kind::CharsetOrNull if text == "NULL" => Value::Null,
         _ => Value::text(text),
     }
 }
 
-/// The value of a variable among `values`.
+/// Returns the variable's value in `values`, or its default.
 pub fn value_in(values: &Values, variable: &'static Variable) -> Value {
     values.get(variable.name).cloned().unwrap_or_else(|| default_of(variable))
 }
@@ -118,7 +122,13 @@ fn show_datum(datum: &Datum) -> String {
     }
 }
 
-/// A value of SET brought to the variable's type; `current` is what it replaces. Numbers out of bounds are cut and reported in `cut`.
+/// Converts a SET value to the variable's type. `current` is the value being replaced. Out-of-range numbers
+/// are clamped, which sets `truncated`.
+///
+/// # Errors
+///
+/// Fails if the value has the wrong type (1232), is invalid (1231) or unsupported (1235), or names an unknown
+/// character set, collation, engine, locale or time zone.
 pub fn coerce(variable: &'static Variable, current: &Value, datum: &Datum, cut: &mut bool) -> Result<Value> {
     let wrong_value =
         || Error::WrongValueForVariable { name: variable.name.to_owned(), value: show_datum(datum) };
@@ -228,7 +238,8 @@ fn as_bool(datum: &Datum) -> Option<bool> {
     }
 }
 
-/// The words that a list or a number names, in their own order; `None` if there is none, or an unknown one.
+/// Returns the words selected by a list or bit mask, in definition order. Returns `None` if none is selected
+/// or one is unknown.
 fn words_of(datum: &Datum, words: &'static [&'static str]) -> Option<String> {
     let bits = match datum {
         Datum::String(text) => text.split(',').try_fold(0, |bits, word| {
@@ -250,7 +261,7 @@ fn as_word(datum: &Datum, words: &'static [&'static str]) -> Option<&'static str
     }
 }
 
-/// Switches after a SET that names some of them, or gives all as bits.
+/// Returns the switches after a SET that names some of them or gives all of them as a bit mask.
 fn with_flags(current: &str, defaults: &str, datum: &Datum) -> Option<String> {
     let parse = |text: &'_ str| -> Vec<(String, bool)> {
         let flags = text.split(',').filter_map(|flag| flag.split_once('='));
@@ -288,7 +299,11 @@ fn with_flags(current: &str, defaults: &str, datum: &Datum) -> Option<String> {
     Some(flags.iter().map(shown).collect::<Vec<_>>().join(","))
 }
 
-/// Clients cannot write statements in character sets without single bytes.
+/// Checks that a character set can be the client character set. Those without single-byte characters cannot.
+///
+/// # Errors
+///
+/// Fails with `WrongValueForVariable` (1231) otherwise.
 pub fn check_client_charset(charset: Charset) -> Result<()> {
     if charset.char_bytes_min() == 1 {
         return Ok(());
@@ -325,27 +340,27 @@ fn as_sql_mode(datum: &Datum) -> Option<SqlMode> {
     }
 }
 
-/// The variables of one session, over the globals as they were when it began.
+/// The variables of one session, layered over a snapshot of the globals from when it started.
 #[derive(Debug, Clone)]
 pub struct SessionVariables {
     globals: Arc<Values>,
     own: Values,
-    /// What statements read.
+    /// Decoded settings that statements read.
     pub derived: Arc<Derived>,
 }
 
-/// What statements read of the variables, decoded.
+/// Decoded values of the session variables that statements read.
 #[derive(Debug, Clone)]
 pub struct Derived {
-    /// What plans depend on.
+    /// Settings that affect planning.
     pub plan: Arc<PlanSettings>,
     /// `sql_mode`
     pub sql_mode: SqlMode,
-    /// What of it the parser reads.
+    /// The parts of `sql_mode` that affect parsing.
     pub parse: ParseOptions,
     /// `time_zone`
     pub time_zone: TimeZone,
-    /// `timestamp`, if SET gave one: microseconds.
+    /// `timestamp` in microseconds, if it was set.
     pub timestamp_micros: Option<i64>,
     /// `autocommit`
     pub autocommit: bool,
@@ -367,15 +382,15 @@ pub struct Derived {
     pub recursion_depth_max: u64,
     /// `rutile_replica_read`
     pub read_from: ReadFrom,
-    /// `rutile_read_staleness`; 0 is none.
+    /// `rutile_read_staleness`; 0 disables stale reads.
     pub read_staleness_s: u64,
     /// `character_set_client`
     pub client_charset: Charset,
     /// `collation_connection`
     pub connection_collation: Collation,
-    /// `character_set_results` with the collation id column definitions carry; `None` sends everything as it is.
+    /// `character_set_results` and the collation id for column definitions. `None` disables conversion.
     pub results: Option<(Charset, u16)>,
-    /// `max_execution_time`; 0 is no limit.
+    /// `max_execution_time`; 0 means no limit.
     pub max_execution_ms: u64,
     /// `max_allowed_packet`
     pub max_allowed_packet: u64,
@@ -409,7 +424,7 @@ pub struct Derived {
     pub text_plan_cache: bool,
     /// `optimizer_trace` is enabled.
     pub traces_plans: bool,
-    /// … and writes its documents without line breaks.
+    /// The optimizer trace is written without line breaks.
     pub traces_in_one_line: bool,
     /// `rutile_keep_plans`
     pub keeps_plans: bool,
@@ -428,30 +443,30 @@ pub struct Derived {
 }
 
 impl SessionVariables {
-    /// A new session's.
+    /// Creates the variables of a new session.
     pub fn new(globals: Arc<Values>) -> SessionVariables {
         let derived =
-            Arc::new(derive(&|name| value_in(&globals, lookup(name).expect("a name of the table"))));
+            Arc::new(derive(&|name| value_in(&globals, lookup(name).expect("variable is defined in the variable table"))));
         SessionVariables { globals, own: Values::default(), derived }
     }
 
-    /// The value in this session: its own, or the global it began with.
+    /// Returns the session value, or the global value from when the session started.
     pub fn get(&self, variable: &'static Variable) -> Value {
         self.own.get(variable.name).cloned().unwrap_or_else(|| value_in(&self.globals, variable))
     }
 
-    /// The value of a variable that is known to exist.
+    /// Returns the value of a variable that is known to exist.
     pub fn get_known(&self, name: &'static str) -> Value {
-        self.get(lookup(name).expect("a name of the table"))
+        self.get(lookup(name).expect("variable is defined in the variable table"))
     }
 
-    /// Sets values together, then derives settings from them.
+    /// Sets several values, then recomputes the derived settings.
     pub fn set(&mut self, values: impl IntoIterator<Item = (&'static str, Value)>) {
         self.own.extend(values);
         self.derived = Arc::new(derive(&|name| self.get_known(name)));
     }
 
-    /// The value `SET x = DEFAULT` gives: the global one.
+    /// Returns the value for `SET x = DEFAULT`: the global value if the variable has one.
     pub fn default_value(&self, variable: &'static Variable, globals: &Values) -> Value {
         match variable.scopes {
             Scopes::Both => value_in(globals, variable),
@@ -460,7 +475,7 @@ impl SessionVariables {
     }
 }
 
-/// The compiled-in default: what `SET GLOBAL x = DEFAULT` gives.
+/// Returns the compiled-in default, which `SET GLOBAL x = DEFAULT` restores.
 pub fn compiled_default(variable: &'static Variable) -> Value {
     default_of(variable)
 }
@@ -554,7 +569,7 @@ fn derive(get: &dyn Fn(&'static str) -> Value) -> Derived {
     }
 }
 
-/// All variables of a scope by name, as SHOW VARIABLES prints them.
+/// Lists all variables of a scope by name, formatted as in SHOW VARIABLES.
 pub fn list(scope: VariableScope, get: impl Fn(&'static Variable) -> Value) -> Vec<(String, String)> {
     let in_scope =
         |variable: &&Variable| scope == VariableScope::Session || variable.scopes != Scopes::Session;
@@ -565,12 +580,12 @@ pub fn list(scope: VariableScope, get: impl Fn(&'static Variable) -> Value) -> V
         .collect()
 }
 
-/// `session_track_transaction_info`
+/// Value of `session_track_transaction_info`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TrackTransaction {
     Off,
     State,
-    /// Also the statements that begin such a transaction elsewhere.
+    /// Also reports the statements that would restart the transaction on another connection.
     Characteristics,
 }
 

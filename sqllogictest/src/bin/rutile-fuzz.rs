@@ -1,6 +1,8 @@
-//! `rutile-fuzz`: random statements against a playground of its own, beside the MySQL in `MYSQL_PEER=host:port` if one is given.
+//! `rutile-fuzz`: runs random statements against its own playground, and compares the results with the MySQL
+//! server in `MYSQL_PEER=host:port` if that is set.
 //!
-//! `FUZZ_SEED` (from the clock), `FUZZ_SECONDS` (60). Differences become cases in `FUZZ_CASES`, a folder (`fuzz-cases`).
+//! `FUZZ_SEED` defaults to the current time and `FUZZ_SECONDS` to 60. Differences are saved as cases in the
+//! directory `FUZZ_CASES` (default `fuzz-cases`).
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};

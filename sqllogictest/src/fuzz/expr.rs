@@ -1,16 +1,16 @@
-//! Random expressions as trees, so that they can be made smaller.
+//! Random expressions, represented as trees so that they can be shrunk.
 
 use rand::Rng;
 use rand::rngs::StdRng;
 
-/// An expression: a text with a place (`{}`) for each argument.
+/// An expression: a template with a `{}` placeholder for each argument.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Expr {
     template: String,
     args: Vec<Expr>,
 }
 
-/// What an expression is roughly: conversions between kinds are part of what is tested.
+/// The approximate type of an expression. Conversions between types are part of what is tested.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     Number,
@@ -19,7 +19,7 @@ pub enum Kind {
     Truth,
 }
 
-/// Values that are easily got wrong, by kind.
+/// Edge-case values for each type.
 const NUMBERS: [&str; 15] = [
     "0",
     "1",
@@ -139,12 +139,12 @@ const LOGICAL: [&str; 24] = [
 ];
 
 impl Expr {
-    /// A text without arguments.
+    /// Creates an expression without arguments.
     pub fn leaf(text: impl Into<String>) -> Expr {
         Expr { template: text.into(), args: Vec::new() }
     }
 
-    /// A random expression over these columns; at most so deep.
+    /// Generates a random expression over `columns`, at most `depth` levels deep.
     pub fn random(rng: &mut StdRng, kind: Kind, columns: &[(String, Kind)], depth: usize) -> Expr {
         let own: Vec<&String> =
             columns.iter().filter(|(_, other)| *other == kind).map(|(name, _)| name).collect();
@@ -184,7 +184,7 @@ impl Expr {
         Expr { template, args }
     }
 
-    /// The same with something left out: an argument in place of the whole, or a smaller argument.
+    /// Returns smaller variants: each argument on its own, and the expression with one argument shrunk.
     pub fn smaller(&self) -> Vec<Expr> {
         let mut all = self.args.clone();
         for (at, arg) in self.args.iter().enumerate() {

@@ -1,6 +1,8 @@
-//! Statements that nobody would write: those of the cases with words exchanged, doubled, left out, and values at the edges of types.
+//! Mutation fuzzing: takes statements from the `.slt` cases and swaps, duplicates or drops tokens, or inserts
+//! edge-case values.
 //!
-//! Most are refused, and some mean something new. Whatever they are, the server answers each of them, within its limits of time and memory.
+//! Most results are rejected, and some get a new meaning. The server must respond to each of them within its
+//! time and memory limits.
 
 use anyhow::{Result, ensure};
 use rand::rngs::StdRng;
@@ -10,9 +12,10 @@ use sqllogictest::{AsyncDB, DefaultColumnType, Record};
 use super::Server;
 use crate::{cases_dir, files};
 
-/// Garbled forms of each statement.
+/// Number of mutations per statement.
 const FORMS: usize = 2;
-/// What would end the connection or the server, lock the test out, or wait on purpose.
+/// Keywords of statements that would close the connection, stop the server, lock the test out or wait
+/// deliberately.
 const LEFT_OUT: [&str; 11] = [
     "KILL",
     "SHUTDOWN",
@@ -26,7 +29,7 @@ const LEFT_OUT: [&str; 11] = [
     "ROLE",
     "LOGIN ",
 ];
-/// Values at the edges of types, and what parsers like least.
+/// Boundary values and tokens that stress the parser.
 const EDGES: [&str; 28] = [
     "NULL",
     "0",
@@ -58,7 +61,7 @@ const EDGES: [&str; 28] = [
     ")",
 ];
 
-/// Words, numbers, quoted texts and signs, each with the space behind it.
+/// Splits a statement into words, numbers, quoted strings and symbols, each with its trailing whitespace.
 fn words(statement: &str) -> Vec<String> {
     let mut words: Vec<String> = Vec::new();
     let mut quote = None;
@@ -85,7 +88,7 @@ fn is_part(c: char) -> bool {
     c.is_alphanumeric() || matches!(c, '_' | '.' | '@' | '$')
 }
 
-/// One to three changes of a statement; `others` lend their words.
+/// Applies one to three mutations to a statement. Tokens may be borrowed from `others`.
 fn garble(rng: &mut StdRng, statement: &str, others: &[String]) -> String {
     let mut words = words(statement);
     for _ in 0..rng.random_range(1..=3) {
@@ -117,7 +120,7 @@ fn is_left_out(statement: &str) -> bool {
     LEFT_OUT.iter().any(|word| statement.contains(word))
 }
 
-/// The statements of a file of cases, chosen by the seed.
+/// Returns the statements of a randomly chosen case file.
 fn statements(rng: &mut StdRng) -> Result<Vec<String>> {
     let files = files(&cases_dir())?;
     let file = &files[rng.random_range(0..files.len())];
@@ -129,7 +132,12 @@ fn statements(rng: &mut StdRng) -> Result<Vec<String>> {
     Ok(statements.filter(|sql| !sql.trim().is_empty() && !is_left_out(sql)).collect())
 }
 
-/// One round: a file of cases, each statement as it is and then garbled. Answers the statements that the server failed at.
+/// Runs one round: each statement of a case file, first unchanged and then mutated. Returns the statements
+/// that caused an internal error or a disconnect.
+///
+/// # Errors
+///
+/// Fails if the cases cannot be read or the server is no longer reachable.
 pub async fn garbled(server: &Server, seed: u64) -> Result<Vec<String>> {
     let mut rng = StdRng::seed_from_u64(seed);
     let statements = statements(&mut rng)?;
@@ -155,7 +163,7 @@ pub async fn garbled(server: &Server, seed: u64) -> Result<Vec<String>> {
     }
     conn.shutdown().await;
     let mut witness = server.fresh().await?;
-    ensure!(witness.run("SELECT 1").await.is_ok(), "the server is gone after seed {seed}");
+    ensure!(witness.run("SELECT 1").await.is_ok(), "the server is down after seed {seed}");
     witness.shutdown().await;
     Ok(failed)
 }

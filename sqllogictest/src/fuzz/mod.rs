@@ -1,9 +1,10 @@
-//! Random statements against two servers that should answer alike, and against one that should agree with itself.
+//! SQL fuzzer with three oracles:
 //!
-//! With a peer, each round makes two tables, changes their rows, and asks questions of both servers; where they differ, the script is made
-//! smaller as long as they still do, and written down as an `.slt` case with the peer's answers. Without one, a condition splits a table into
-//! the rows for which it is true, false and unknown, which together must be all rows, by whatever index they are found. And whatever is left of a
-//! statement after garbling it, a server answers it.
+//! - Differential testing. Each round creates two tables, modifies their rows and queries both servers. A
+//!   script on which they differ is minimized and saved as an `.slt` case with the peer's results.
+//! - Ternary logic partitioning (TLP). The rows for which a condition is true, false and NULL must add up to
+//!   the whole table, whichever index is used.
+//! - Mutation. A server must respond to any garbled statement.
 
 mod expr;
 mod garbled;
@@ -19,19 +20,19 @@ use sqllogictest::{AsyncDB, DBOutput};
 use crate::Connection;
 use script::{Schema, Statement, contents, fixed};
 
-/// Statements that change rows, and questions, of a round.
+/// Number of DML statements and queries per round.
 const CHANGES: usize = 6;
 const QUERIES: usize = 12;
-/// What a server does not support is no difference.
+/// Error numbers for unsupported features, which do not count as differences.
 const UNSUPPORTED: [&str; 3] = ["1235", "1305", "1115"];
 
-/// What a server says to a statement.
+/// A server's response to a statement.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Answer {
     Done,
-    /// In the order of their text.
+    /// Rows, sorted as text.
     Rows(Vec<Vec<String>>),
-    /// The error's number.
+    /// An error, identified by its number.
     Refused(String),
 }
 
@@ -41,7 +42,7 @@ impl Answer {
     }
 }
 
-/// A server and the database that a round uses.
+/// A server under test.
 pub struct Server {
     host: String,
     port: u16,
@@ -52,7 +53,7 @@ impl Server {
         Server { host: host.to_owned(), port }
     }
 
-    /// A connection to an empty database.
+    /// Connects and selects a newly created, empty database.
     async fn fresh(&self) -> Result<Connection> {
         let mut conn = Connection::open(&self.host, self.port, None).await?;
         for statement in ["DROP DATABASE IF EXISTS fuzz", "CREATE DATABASE fuzz", "USE fuzz"] {
@@ -76,7 +77,7 @@ async fn ask(conn: &mut Connection, statement: &Statement) -> Result<Answer> {
     }
 }
 
-/// The first statement that the servers answer differently, if any: its place.
+/// Returns the index of the first statement on which the servers differ, if any.
 async fn first_difference(servers: [&Server; 2], script: &[Statement]) -> Result<Option<usize>> {
     let (mut subject, mut peer) = (servers[0].fresh().await?, servers[1].fresh().await?);
     let mut found = None;
@@ -95,7 +96,7 @@ async fn first_difference(servers: [&Server; 2], script: &[Statement]) -> Result
     Ok(found)
 }
 
-/// Leaves out whatever the difference does not need.
+/// Shrinks the script as long as the difference remains.
 async fn minimise(servers: [&Server; 2], mut script: Vec<Statement>) -> Result<Vec<Statement>> {
     loop {
         let last = script.len() - 1;
@@ -127,7 +128,7 @@ async fn minimise(servers: [&Server; 2], mut script: Vec<Statement>) -> Result<V
     }
 }
 
-/// The script as an `.slt` case with a server's answers.
+/// Formats the script as an `.slt` case with a server's results.
 async fn as_case(server: &Server, script: &[Statement], title: &str) -> Result<String> {
     let mut conn = server.fresh().await?;
     let mut text = format!("# {title}\n");
@@ -145,7 +146,12 @@ async fn as_case(server: &Server, script: &[Statement], title: &str) -> Result<S
     Ok(text)
 }
 
-/// One round beside a peer; the smallest script on which they differ, as an `.slt` case.
+/// Runs one round of differential testing. Returns the minimized differing script as an `.slt` case, if there
+/// is one.
+///
+/// # Errors
+///
+/// Fails if a connection to either server fails.
 pub async fn compare(subject: &Server, peer: &Server, seed: u64) -> Result<Option<String>> {
     let mut rng = StdRng::seed_from_u64(seed);
     let schema = Schema::random(&mut rng);
@@ -162,7 +168,11 @@ pub async fn compare(subject: &Server, peer: &Server, seed: u64) -> Result<Optio
     as_case(peer, &smallest, &format!("Found with the seed {seed}.")).await.map(Some)
 }
 
-/// One round of a server on its own; what is wrong, if anything.
+/// Runs one round of ternary logic partitioning. Returns a description of the mismatch, if there is one.
+///
+/// # Errors
+///
+/// Fails if the connection to the server fails.
 pub async fn partition(server: &Server, seed: u64) -> Result<Option<String>> {
     let mut rng = StdRng::seed_from_u64(seed);
     let schema = Schema::random(&mut rng);

@@ -1,11 +1,11 @@
-//! Random scripts: tables, rows, statements that change them, and a question at the end.
+//! Random scripts: tables, rows, DML statements and a final query.
 
 use rand::Rng;
 use rand::rngs::StdRng;
 
 use super::expr::{Expr, Kind};
 
-/// A column's definition and what its values are.
+/// Column types, each with the type of its values.
 const COLUMNS: [(&str, Kind); 14] = [
     ("INT", Kind::Number),
     ("INT UNSIGNED", Kind::Number),
@@ -24,7 +24,7 @@ const COLUMNS: [(&str, Kind); 14] = [
 ];
 const NO_COLUMNS: &[(String, Kind)] = &[];
 
-/// A statement: a text with places for expressions.
+/// A statement: text fragments interleaved with expressions.
 #[derive(Debug, Clone)]
 pub struct Statement {
     parts: Vec<String>,
@@ -42,7 +42,7 @@ impl Statement {
         self
     }
 
-    /// The same with one expression made smaller.
+    /// Returns variants of the statement with one expression shrunk.
     pub fn smaller(&self) -> Vec<Statement> {
         let mut all = Vec::new();
         for (at, expr) in self.exprs.iter().enumerate() {
@@ -69,7 +69,7 @@ impl std::fmt::Display for Statement {
     }
 }
 
-/// Two tables, `t0` and `t1`: an `id`, and columns `c0`, `c1` …
+/// Two tables, `t0` and `t1`, each with an `id` and columns `c0`, `c1`, ….
 pub struct Schema {
     tables: Vec<Vec<(String, Kind)>>,
     pub setup: Vec<Statement>,
@@ -112,7 +112,7 @@ impl Schema {
         [Kind::Number, Kind::Text, Kind::Time, Kind::Truth][rng.random_range(0..4)]
     }
 
-    /// A statement that changes rows.
+    /// Generates a DML or transaction control statement.
     pub fn change(&self, rng: &mut StdRng) -> Statement {
         let table = rng.random_range(0..self.tables.len());
         let columns = &self.tables[table];
@@ -135,7 +135,7 @@ impl Schema {
         }
     }
 
-    /// A question whose answer has no order.
+    /// Generates a query whose result is unordered.
     pub fn query(&self, rng: &mut StdRng) -> Statement {
         let all: Vec<(String, Kind)> = self.tables.concat();
         let (kind, table) = (Self::any_kind(rng), rng.random_range(0..self.tables.len()));
@@ -165,19 +165,19 @@ impl Schema {
         }
     }
 
-    /// A condition on a table, as text.
+    /// Generates a condition on a random table. Returns the table's number and the condition.
     pub fn condition(&self, rng: &mut StdRng) -> (usize, Expr) {
         let table = rng.random_range(0..self.tables.len());
         (table, Expr::random(rng, Kind::Truth, &self.tables[table], 3))
     }
 }
 
-/// The contents of the tables.
+/// Returns the queries that read both tables in full.
 pub fn contents() -> Vec<Statement> {
     vec![Statement::new("SELECT * FROM t0"), Statement::new("SELECT * FROM t1")]
 }
 
-/// A statement of a fixed text.
+/// Creates a statement with fixed text.
 pub fn fixed(text: &str) -> Statement {
     Statement::new(text)
 }

@@ -89,9 +89,9 @@ def work(page):
     log_in(page, "admin", "a")
     shows(page, "", "Stores up: 3 of 3", r"Space used[1-9]")
     picture(page, "overview")
-    shows(page, "cluster", "Placement driver pd2", r"Leads \d+ of", r"store \d+, leads")
+    shows(page, "cluster", "Placement driver pd2", r"Leader of \d+ of", r"store \d+, leader")
     picture(page, "cluster")
-    shows(page, "statements", r"`price` = \?", r"Its plan[\s\S]*index:price[\s\S]*A (slower|faster) one[\s\S]*TableFullScan")
+    shows(page, "statements", r"`price` = \?", r"Current plan[\s\S]*index:price[\s\S]*(Slower|Faster) plan[\s\S]*TableFullScan")
     page.locator("details:not([open]) summary", has_text="2 plans").evaluate_all("all => all.forEach(one => one.click())")
     picture(page, "statements")
     light = page.evaluate("getComputedStyle(document.body).backgroundColor")
@@ -113,7 +113,7 @@ def work(page):
         assert page.evaluate("document.documentElement.scrollWidth") <= 360, f"/{name} is wider than a phone"
         picture(page, f"phone-{name}")
     shows(page, "sessions", "blocks 1")
-    page.get_by_role("row").filter(has_text="blocks 1").get_by_role("button", name="End connection").press("Enter")
+    page.get_by_role("row").filter(has_text="blocks 1").get_by_role("button", name="Kill connection").press("Enter")
     waiter.result(timeout=40)
 
     end = {"server": 1, "connection": 1, "whole": "true"}
@@ -128,7 +128,7 @@ def afterwards(page):
     session()
     log_in(page, "watcher", "w")
     shows(page, "heat?show=writes&period=7d", "at id 14242")
-    shows(page, "", "It needs help", r"store \d+ at \S+ does not answer")
+    shows(page, "", "Unhealthy", r"store \d+ at \S+ is unreachable")
 
 
 with sync_playwright() as playwright:

@@ -1,40 +1,42 @@
-//! Tells whether what clients saw of one register could have happened one after the other (Wing and Gong's search with
-//! memory). A history is the operations on one register; times are of one clock, in any unit.
+//! Linearizability checker for a single register, using the Wing and Gong search with memoization.
+//!
+//! A history is the list of operations on one register. All times come from one clock, in any unit.
 
 use std::collections::HashSet;
 
-/// Operations of one history, at most: those that are done are a bit set.
+/// Maximum number of operations in a history. The linearized operations are tracked in a bit set.
 pub const OPS_MAX: usize = 128;
 
-/// The end of an operation whose outcome is unknown: it may take effect at any time, or never.
+/// End time of an operation whose outcome is unknown. It may take effect at any later time, or never.
 pub const NEVER: u64 = u64::MAX;
 
-/// What an operation did, or would have done if its outcome is unknown. A register holds 0 at first.
+/// The effect of an operation, or its potential effect if the outcome is unknown. The register initially
+/// holds 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// Wrote a value.
     Write(u64),
-    /// Saw a value.
+    /// Read a value.
     Read(u64),
-    /// Found the first value and put the second in its place.
+    /// A successful compare-and-swap from the first value to the second.
     Swap(u64, u64),
-    /// Wanted to swap this value but found another.
+    /// A failed compare-and-swap: the register did not hold this expected value.
     Differs(u64),
 }
 
 /// One operation of a client.
 #[derive(Clone, Copy, Debug)]
 pub struct Op {
-    /// What it did.
+    /// Effect of the operation.
     pub kind: Kind,
-    /// When it was begun.
+    /// Invocation time.
     pub start: u64,
-    /// When its end was known; [`NEVER`] if that is unknown.
+    /// Completion time, or [`NEVER`] if the outcome is unknown.
     pub end: u64,
 }
 
 impl Kind {
-    /// The value after the operation, if it can happen while the register holds `value`.
+    /// Returns the value after the operation, or `None` if it cannot happen while the register holds `value`.
     fn apply(self, value: u64) -> Option<u64> {
         match self {
             Kind::Write(new) => Some(new),
@@ -45,11 +47,11 @@ impl Kind {
     }
 }
 
-/// Whether a history is one of a register.
+/// Returns whether a history is linearizable.
 ///
 /// # Panics
 ///
-/// If there are more than [`OPS_MAX`] operations.
+/// Panics if there are more than [`OPS_MAX`] operations.
 #[must_use]
 pub fn is_linearizable(ops: &[Op]) -> bool {
     assert!(ops.len() <= OPS_MAX, "{} operations", ops.len());
@@ -59,7 +61,7 @@ pub fn is_linearizable(ops: &[Op]) -> bool {
 
 fn search(ops: &[Op], done: u128, value: u64, seen: &mut HashSet<(u128, u64)>) -> bool {
     let open = || (0..ops.len()).filter(|i| done & (1 << i) == 0);
-    // Those with an unknown outcome need not have happened.
+    // Operations with an unknown outcome need not have taken effect.
     if open().all(|i| ops[i].end == NEVER) {
         return true;
     }

@@ -20,23 +20,23 @@ use crate::process::{Process, words};
 use crate::slow_disk;
 use crate::wait::{TIMEOUT, eventually, holds_within, until_async};
 
-/// One cluster at a time: they would starve each other.
+/// Allows only one cluster at a time, because several would compete for CPU.
 static ONE: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
-/// Little memory, and news for the placement driver often.
+/// Store configuration: small caches and frequent heartbeats to PD.
 const KV_CONFIG: &str = "[engine]\nblock-cache-size = '32MiB'\nwrite-buffer-size = '8MiB'\n\
     [raft]\nstore-heartbeat-interval = '1s'\nregion-heartbeat-interval = '5s'\n";
 
-/// What a cluster consists of.
+/// Topology and features of a test cluster.
 pub struct Plan {
     pub pds: usize,
     pub stores: usize,
     pub sqls: usize,
-    /// Whether every process has a host of its own.
+    /// Whether each process gets its own network namespace.
     pub network: bool,
-    /// Whether disks can be made slow.
+    /// Whether slow-disk injection is enabled.
     pub slow_disks: bool,
-    /// More of the section `[raft]` of the stores.
+    /// Extra lines for the `[raft]` section of the store configuration.
     pub raft_config: &'static str,
 }
 
@@ -56,7 +56,7 @@ pub(super) struct FaultInjection {
 impl FaultInjection {
     /// Sets up a process to run in its network namespace and on a disk that can be slowed down.
     pub(super) fn prepare(&self, process: &mut Process, network: Option<&Network>) {
-        // The process goes with the thread that starts it, whatever becomes of the test.
+        // The process is killed when the spawning thread exits, even if the test aborts.
         process.launcher = words(&["setpriv", "--pdeathsig", "KILL", "--"]);
         process.launcher.extend(network.map_or_else(Vec::new, |network| network.enter(process.host)));
         process.args.insert(1, "--insecure".to_owned());
@@ -77,19 +77,19 @@ fn spawn_all(processes: &[Process]) {
     processes.iter().try_for_each(Process::spawn).unwrap();
 }
 
-/// A region as the placement driver tells of it.
+/// A region as reported by PD.
 #[derive(Debug)]
 pub struct RegionInfo {
     pub leader: Option<u64>,
     pub voters: Vec<u64>,
-    /// Stores of peers that vote, those that come and go as well.
+    /// Stores of all voting peers, including incoming and demoting voters.
     pub voting: Vec<u64>,
-    /// Whether every peer is a voter that is up and follows.
+    /// Whether every peer is a voter that is neither down nor pending.
     pub is_well: bool,
 }
 
 impl Cluster {
-    /// Starts all processes and waits until SQL works and every region has its replicas.
+    /// Starts all processes and waits until SQL is served and every region is fully replicated.
     pub async fn launch(plan: Plan) -> Self {
         let one = ONE.lock().await;
         let kv_settings = format!("{KV_CONFIG}{}", plan.raft_config);
@@ -115,7 +115,7 @@ impl Cluster {
 
     async fn starts(&self, stores: usize) {
         spawn_all(&self.pds);
-        eventually("a placement driver leads", || async { self.pd_leader().await.is_some() }).await;
+        eventually("PD has a leader", || async { self.pd_leader().await.is_some() }).await;
         spawn_all(&self.stores);
         eventually("the stores are up", || async {
             assert_eq!(self.ended(), None);
@@ -124,7 +124,7 @@ impl Cluster {
         .await;
         spawn_all(&self.sql);
         for address in self.sql_addresses() {
-            eventually("a SQL server answers", || async {
+            eventually("a SQL server accepts connections", || async {
                 assert_eq!(self.ended(), None);
                 sql::connect(address, "").await.is_ok()
             })
@@ -135,7 +135,7 @@ impl Cluster {
         eventually("every region has its replicas", || self.is_well(replicas)).await;
     }
 
-    /// A client of the key-value stores.
+    /// Connects a key-value client.
     pub async fn client(&self) -> Client {
         let mut client = None;
         eventually("a client connects", || async { Client::connect(&self.pd_endpoints()).await.is_ok() })
@@ -146,13 +146,13 @@ impl Cluster {
         client.expect("connected")
     }
 
-    /// A statement that must work, at the first server.
+    /// Runs a statement on the first SQL server and panics if it fails.
     pub async fn query(&self, statement: &str) {
         let mut conn = sql::connect(self.sql_addresses()[0], "").await.unwrap();
         conn.query_drop(statement).await.unwrap_or_else(|e| panic!("{statement}: {e}"));
     }
 
-    /// Waits until every server knows a table that was just made.
+    /// Waits until a newly created table is visible on every SQL server.
     pub async fn is_known(&self, table: &str) {
         for address in self.sql_addresses() {
             let mut conn = sql::connect(address, "").await.unwrap();
@@ -168,7 +168,7 @@ impl Cluster {
         text.lines().skip(1).map(|line| line.split('\t').map(str::to_owned).collect()).collect()
     }
 
-    /// What any member answers to a path below `/pd/api/v1`.
+    /// Requests a path under `/pd/api/v1` and returns the first successful response from any PD member.
     pub async fn pd(&self, path: &str) -> Option<Value> {
         for at in self.of(Role::Pd) {
             let asked = http_get(self[at].address, path);
@@ -179,14 +179,14 @@ impl Cluster {
         None
     }
 
-    /// The process of the placement driver that leads.
+    /// Returns the process index of the PD leader.
     pub async fn pd_leader(&self) -> Option<NodeId> {
         let leader = self.pd("/leader").await?;
         let url = leader["client_urls"][0].as_str()?.to_owned();
         self.of(Role::Pd).find(|at| url.ends_with(&format!("//{}", self[*at].address)))
     }
 
-    /// Leaders and regions by store, of the stores that are up.
+    /// Returns the leader and region counts of each store that is up.
     pub async fn stores(&self) -> BTreeMap<u64, (i64, i64)> {
         let answer = self.pd("/stores").await.unwrap_or_default();
         let stores = answer["stores"].as_array().cloned().unwrap_or_default();
@@ -199,7 +199,7 @@ impl Cluster {
         .collect()
     }
 
-    /// The id of a store's process, once the placement driver knows it.
+    /// Returns the store id of a process, once it has registered with PD.
     pub async fn store_id(&self, at: NodeId) -> Option<u64> {
         let answer = self.pd("/stores").await?;
         let address = self[at].address.to_string();
@@ -208,7 +208,7 @@ impl Cluster {
         store["store"]["id"].as_u64()
     }
 
-    /// The process of a store.
+    /// Returns the process index of a store.
     pub async fn store_process(&self, id: u64) -> Option<NodeId> {
         let store = self.pd(&format!("/store/{id}")).await?;
         let address = store["store"]["address"].as_str()?.to_owned();
@@ -221,27 +221,27 @@ impl Cluster {
         regions.iter().map(region_info).collect()
     }
 
-    /// Whether every region has so many voters, and all of them follow.
+    /// Returns whether every region has a leader and exactly `replicas` healthy voters.
     pub async fn is_well(&self, replicas: usize) -> bool {
         let regions = self.region_infos().await;
         !regions.is_empty()
             && regions.iter().all(|r| r.is_well && r.voters.len() == replicas && r.leader.is_some())
     }
 
-    /// The process of the store that leads the first region of a table.
+    /// Returns the process index of the store that leads the first region of a table.
     pub async fn leader_of(&self, table: &str) -> Option<NodeId> {
         let id = self.table(&["region", "table", table]).first()?.first()?.clone();
         let region = region_info(&self.pd(&format!("/region/id/{id}")).await?);
         self.store_process(region.leader?).await
     }
 
-    /// The first process that ended by itself.
+    /// Describes the first process that exited unexpectedly, if any.
     pub fn ended(&self) -> Option<String> {
         self.processes().find_map(Process::ended)
     }
 
-    /// The links are whole, disks are quick, and all processes run: the placement drivers first, for the others end when
-    /// they find none.
+    /// Clears all network and disk faults and resumes or restarts every process. PD starts first, because the
+    /// other processes exit if they cannot reach it.
     pub async fn heal(&self) {
         if let Some(network) = &self.network {
             network.heal();
@@ -252,13 +252,13 @@ impl Cluster {
         }
         spawn_all(&self.pds);
         if self.stores.iter().chain(&self.sql).any(|process| !process.runs()) {
-            eventually("a placement driver leads", || async { self.pd_leader().await.is_some() }).await;
+            eventually("PD has a leader", || async { self.pd_leader().await.is_some() }).await;
         }
         spawn_all(&self.stores);
         spawn_all(&self.sql);
     }
 
-    /// Cuts the links of a host to hosts of the cluster, and to the clients if asked for.
+    /// Partitions a host from all other cluster hosts, and optionally from the clients.
     pub fn isolate(&self, host: u8, from_clients: bool) {
         let Some(network) = &self.network else { return };
         for other in self.processes().map(|process| process.host).filter(|other| *other != host) {
@@ -269,7 +269,7 @@ impl Cluster {
         }
     }
 
-    /// Fails if a process ended by itself or panicked.
+    /// Asserts that no process exited unexpectedly or panicked.
     pub fn assert_sound(&self) {
         assert_eq!(self.ended(), None);
         let panics: Vec<String> = self.processes().flat_map(Process::complaints).collect();
@@ -277,7 +277,7 @@ impl Cluster {
         assert!(panics.is_empty(), "{panics:#?}");
     }
 
-    /// Waits until every region has its replicas again.
+    /// Waits until every region is fully replicated again.
     pub async fn recovers(&self, replicas: usize) {
         if holds_within(TIMEOUT, || self.is_well(replicas)).await {
             return;
@@ -323,7 +323,7 @@ async fn http_get(address: SocketAddr, path: &str) -> std::io::Result<Value> {
     let mut answer = vec![];
     stream.read_to_end(&mut answer).await?;
     let answer = String::from_utf8_lossy(&answer);
-    let bad = || std::io::Error::other(answer.lines().next().unwrap_or("no answer").to_owned());
+    let bad = || std::io::Error::other(answer.lines().next().unwrap_or("no response").to_owned());
     let (head, body) = answer.split_once("\r\n\r\n").ok_or_else(bad)?;
     if head.split_whitespace().nth(1) != Some("200") {
         return Err(bad());

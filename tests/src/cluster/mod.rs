@@ -21,7 +21,7 @@ use crate::wait::until;
 use faults::FaultInjection;
 pub use faults::{Plan, RegionInfo};
 
-/// A store tells of itself and of its regions often, so that tests are quick.
+/// Short heartbeat intervals, so that tests run quickly.
 const KV_SETTINGS: &str = "[raft]\nstore-heartbeat-interval = '500ms'\nregion-heartbeat-interval = '1s'\n";
 
 /// The kind of server that a process runs.
@@ -71,12 +71,21 @@ impl Drop for Cluster {
 }
 
 impl Cluster {
-    /// A placement driver alone.
+    /// Starts a cluster with only PD.
+    ///
+    /// # Errors
+    ///
+    /// Fails if PD does not start.
     pub fn start() -> Result<Cluster> {
         Cluster::start_configured("")
     }
 
-    /// The same; the stores that will be added have these settings in their section `[raft]` besides the usual ones.
+    /// Starts a cluster with only PD. Stores that are added later get `raft_settings` in their `[raft]`
+    /// section.
+    ///
+    /// # Errors
+    ///
+    /// Fails if PD does not start.
     pub fn start_configured(raft_settings: &str) -> Result<Cluster> {
         let mut cluster = Cluster::with_pds(1)?;
         cluster.kv_settings.push_str(raft_settings);
@@ -106,14 +115,22 @@ impl Cluster {
         })
     }
 
-    /// With stores; returns when every region has as many replicas as there are stores, three at most.
+    /// Starts a cluster with `count` stores and waits until all regions are fully replicated.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a process does not start or replication times out.
     pub fn with_stores(count: usize) -> Result<Cluster> {
         let mut cluster = Cluster::start()?;
         cluster.add_stores(count)?;
         Ok(cluster)
     }
 
-    /// More stores; returns when every region has as many replicas as there are stores, three at most.
+    /// Adds stores and waits until every region has one replica per store, up to three.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a store does not start or replication times out.
     pub fn add_stores(&mut self, count: usize) -> Result<()> {
         for _ in 0..count {
             self.add_store(|port| port)?;
@@ -125,7 +142,7 @@ impl Cluster {
         })
     }
 
-    /// Keeps logs and data when the cluster ends; answers where they are.
+    /// Preserves the logs and data after the cluster is dropped, and returns their directory.
     pub fn keep(&mut self) -> &Path {
         self.dir.disable_cleanup(true);
         self.dir.path()
@@ -136,7 +153,7 @@ impl Cluster {
         self.dir.path()
     }
 
-    /// The data directory of a process.
+    /// Returns the data directory of a process.
     pub fn data(&self, node: NodeId) -> PathBuf {
         self.dir().join(&self[node].name)
     }
@@ -234,26 +251,42 @@ impl Cluster {
         Ok(self.define(Role::Sql, &name, host, address, args))
     }
 
-    /// One more store. `advertise`: the port that others are told, given its own.
+    /// Adds a store. `advertise` maps its listening port to the port that it advertises.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the store does not start.
     pub fn add_store(&mut self, advertise: impl FnOnce(u16) -> u16) -> Result<()> {
         let store = self.define_store(advertise)?;
         self[store].spawn()?;
         self[store].wait_ready()
     }
 
-    /// One more SQL server.
+    /// Adds a SQL server.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the server does not start.
     pub fn add_sql(&mut self) -> Result<()> {
         self.add_sql_configured("")
     }
 
-    /// The same, with a file of settings.
+    /// Adds a SQL server with the given configuration file contents.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the server does not start.
     pub fn add_sql_configured(&mut self, settings: &str) -> Result<()> {
         let server = self.define_sql(settings)?;
         self[server].spawn()?;
         self[server].wait_ready()
     }
 
-    /// A connection to the first SQL server.
+    /// Connects to the first SQL server.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the connection cannot be established.
     pub async fn connect(&self, database: &str) -> Result<mysql_async::Conn> {
         crate::process::connect(self.sql[0].port, database).await
     }
@@ -266,7 +299,11 @@ impl Cluster {
             .output()?)
     }
 
-    /// What `rutile ctl` prints; an error with what it says when it refuses.
+    /// Runs `rutile ctl` and returns its output.
+    ///
+    /// # Errors
+    ///
+    /// Fails with the command's stderr if it exits unsuccessfully.
     pub fn ctl(&self, args: &[&str]) -> Result<String> {
         let output = self.ctl_output(args)?;
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim_end().to_owned();
@@ -274,7 +311,11 @@ impl Cluster {
         Ok(text(&output.stdout))
     }
 
-    /// What `rutile ctl` says when nobody reads what it prints.
+    /// Runs `rutile ctl` with a closed stdout. Returns its exit status and stderr.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the command cannot be spawned.
     pub fn ctl_unread(&self, args: &[&str]) -> Result<(ExitStatus, String)> {
         let mut command = Command::new(binary()?);
         command.args(["ctl", "--pd", &self.pd_endpoints().join(",")]).args(args);
@@ -284,29 +325,45 @@ impl Cluster {
         Ok((output.status, String::from_utf8_lossy(&output.stderr).into_owned()))
     }
 
-    /// All regions as `rutile ctl regions` shows them.
+    /// Returns all regions, as listed by `rutile ctl regions`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `rutile ctl` fails or its output cannot be parsed.
     pub fn regions(&self) -> Result<Vec<RegionLine>> {
         self.ctl(&["regions"])?.lines().skip(1).map(RegionLine::parse).collect()
     }
 
-    /// The region that holds a key (text, or hexadecimal after 0x).
+    /// Returns the region that contains a key, given as text or `0x`-prefixed hexadecimal.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `rutile ctl` fails or its output cannot be parsed.
     pub fn region_of(&self, key: &str) -> Result<RegionLine> {
         let shown = self.ctl(&["region", "key", key])?;
         RegionLine::parse(shown.lines().nth(1).context("no region")?)
     }
 
-    /// The region that holds the beginning of a table.
+    /// Returns the region that contains the start of a table.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `rutile ctl` fails or its output cannot be parsed.
     pub fn region_of_table(&self, table: &str) -> Result<RegionLine> {
         let shown = self.ctl(&["region", "table", table])?;
         RegionLine::parse(shown.lines().nth(1).context("no region")?)
     }
 
-    /// Hands a region's leadership to a store, and waits until that is done.
+    /// Transfers a region's leadership to a store and waits for it to complete.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the transfer times out.
     pub fn lead(&self, region: u64, store: u64) -> Result<()> {
         until(&format!("region {region} is led from store {store}"), || {
             let leader = self.region(region)?.leader;
             if leader != Some(store) {
-                // An operator that is under way has to end first.
+                // This is rejected while another operator is running, so keep retrying.
                 let args = ["operators", "add", "transfer-leader", &region.to_string(), &store.to_string()];
                 self.ctl(&args).ok();
             }
@@ -314,7 +371,11 @@ impl Cluster {
         })
     }
 
-    /// One region.
+    /// Returns a region by id.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `rutile ctl` fails or its output cannot be parsed.
     pub fn region(&self, id: u64) -> Result<RegionLine> {
         let shown = self.ctl(&["region", "id", &id.to_string()])?;
         RegionLine::parse(shown.lines().nth(1).context("no region")?)
@@ -325,11 +386,11 @@ impl Cluster {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RegionLine {
     pub id: u64,
-    /// As shown: text in quotation marks, or hexadecimal after 0x.
+    /// Start key as printed: quoted text, or `0x`-prefixed hexadecimal.
     pub start: String,
     /// The store of the leader.
     pub leader: Option<u64>,
-    /// Of its peers, in the order of their ids.
+    /// Stores of the peers, in peer id order.
     pub stores: Vec<u64>,
     /// Bytes per second.
     pub written: u64,

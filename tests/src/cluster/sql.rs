@@ -1,4 +1,4 @@
-//! Connections to the SQL servers as root, who needs a password: clients come from another host than the servers'.
+//! Root connections to the SQL servers. Root needs a password because the clients connect from another host.
 
 use std::net::SocketAddr;
 
@@ -6,12 +6,12 @@ pub use crate::session::{Failure, Session};
 
 pub const PASSWORD: &str = "fault";
 
-/// A new connection, in `database` when it is not empty.
+/// Opens a connection and selects `database` unless it is empty.
 pub async fn connect(address: SocketAddr, database: &str) -> Result<mysql_async::Conn, String> {
     crate::session::connect(address, Some(PASSWORD), database).await
 }
 
-/// A client of the database `test`, at first at server `at`.
+/// Creates a session on the database `test` that first connects to server `server_index`.
 pub fn session(servers: &[SocketAddr], at: usize) -> Session {
     Session::new(servers, at).with_password(PASSWORD)
 }

@@ -1,13 +1,14 @@
-//! Commit: one-phase where all keys are in one region, async commit for small transactions, else two phases.
+//! The commit protocol: one-phase commit (1PC) if all keys are in one region, async commit for small
+//! transactions, and two-phase commit (2PC) otherwise.
 //!
-//! | path | done when | background |
+//! | protocol | committed when | background work |
 //! |---|---|---|
-//! | one-phase | the only prewrite answered a commit timestamp | nothing |
-//! | async commit | all prewrites succeeded; commit_ts = largest min_commit_ts | commit of all keys |
-//! | two phases | the primary key is committed | commit of the other keys |
+//! | 1PC | the only prewrite returns a commit timestamp | none |
+//! | async commit | all prewrites succeed; commit_ts is the largest min_commit_ts | commit all keys |
+//! | 2PC | the primary key is committed | commit the secondary keys |
 //!
-//! Until the deciding request is answered a lost answer makes the result undetermined. As long as that takes, the primary is kept
-//! alive.
+//! If the response to the deciding request is lost, the result is undetermined. Heartbeats keep the primary
+//! lock alive until the commit is decided.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -34,18 +35,19 @@ use crate::txn::{Transaction, TxnCore, TxnMode, pessimistic};
 
 const ASYNC_COMMIT_KEYS_MAX: usize = 256;
 const ASYNC_COMMIT_KEY_BYTES_MAX: usize = 4 << 10;
-/// Keys and values of one prewrite or commit request.
+/// Maximum size of the keys and values in one prewrite or commit request.
 const BATCH_SIZE_BYTES_MAX: usize = 1 << 20;
-/// Of the only one, which saves the second phase: the INSERTs of a dump fit.
+/// Maximum size of a single-region transaction that is sent as one request, and so can use 1PC. The `INSERT`
+/// statements of a dump fit.
 const ONE_PHASE_BYTES_MAX: usize = 2 << 20;
-/// Prewrite requests under way at a time: stores hold what they are sent until it is written.
+/// Maximum number of concurrent prewrite requests. Stores hold each request in memory until it is written.
 const PARALLEL_BATCHES: usize = 8;
 const TTL_MS_MIN: u64 = 3_000;
 const TTL_MS_MAX: u64 = 20_000;
-/// How long an optimistic commit that has locked some keys waits for a pessimistic transaction, which may be waiting for those.
-/// Readers of those keys wait longer.
+/// Maximum time for which an optimistic commit that holds locks waits for a pessimistic transaction, which
+/// may in turn be waiting for those locks. Readers of the locked keys wait longer than this.
 const HOLDING_WAIT_MAX: std::time::Duration = std::time::Duration::from_millis(Backoff::READ_MS / 2);
-/// Below this size the shortest time to live is enough.
+/// Transaction size up to which the minimum lock TTL is used.
 const SMALL_TXN_BYTES: usize = 16 << 10;
 
 /// Drives one commit.
@@ -55,31 +57,32 @@ pub(crate) struct Committer {
     for_update_ts: Timestamp,
     items: Vec<Item>,
     primary: Bytes,
-    /// When the transaction began: its locks' time to live counts from there.
+    /// Start time of the transaction, from which lock TTLs are measured.
     begun: Instant,
-    /// How long a lock lives without a sign of the transaction.
+    /// Time for which a lock stays valid without a heartbeat.
     patience_ms: u64,
     async_commit: bool,
     autocommit: bool,
-    /// How long it waits for others' locks.
+    /// Maximum time to wait for other transactions' locks.
     lock_wait_ms: u64,
     even_on_full_disk: bool,
-    /// What must be as it was when it was read.
+    /// Validation of the read set, for serializable transactions.
     reads: Option<ReadCheck>,
     gate: Option<Arc<dyn CommitGate>>,
-    /// Whether prewriting took more than one request, so that a failed one may leave locks of others.
+    /// Whether prewrite used more than one request, so that a failed request may leave the locks of the
+    /// others.
     spread: AtomicBool,
-    /// Whether prewriting alone may have committed the transaction: one phase or async commit was asked for.
+    /// Whether prewrite alone may have committed the transaction, because 1PC or async commit was requested.
     deciding: AtomicBool,
 }
 
-/// What prewriting came to.
+/// Result of the prewrite phase.
 #[derive(Default)]
 struct Prewritten {
-    /// Committed in one phase.
+    /// The commit timestamp if the transaction committed with 1PC, otherwise 0.
     one_pc_commit_ts: u64,
     min_commit_ts: u64,
-    /// Some batch did not take part in async commit.
+    /// Whether any batch fell back from async commit.
     fell_back: bool,
 }
 
@@ -114,8 +117,9 @@ impl Committer {
             primary,
             begun: txn.begun(),
             patience_ms: patience_ms(size),
-            // Whether a shared lock was there cannot be told later, as async commit would have to.
-            // What was read is checked when the commit timestamp is known and nothing is decided yet.
+            // Async commit is ruled out by shared locks, whose presence cannot be verified during recovery,
+            // and by read validation, which must run after the commit timestamp is known but before the
+            // outcome is decided.
             async_commit: reads.is_none()
                 && items.len() <= ASYNC_COMMIT_KEYS_MAX
                 && key_bytes <= ASYNC_COMMIT_KEY_BYTES_MAX
@@ -131,7 +135,12 @@ impl Committer {
         }
     }
 
-    /// Answers the commit timestamp.
+    /// Commits the transaction and returns its commit timestamp.
+    ///
+    /// # Errors
+    ///
+    /// Fails on a write conflict, duplicate key, lock timeout or unavailable region. Returns
+    /// `Error::ResultUndetermined` if the deciding response was lost.
     pub async fn run(self) -> Result<Timestamp> {
         let (core, primary) = (self.core.clone(), self.primary.clone());
         let alive = pessimistic::keep_alive(core, self.start_ts, self.begun, primary, self.patience_ms);
@@ -164,15 +173,16 @@ impl Committer {
         Box::pin(self.commit_in_two_phases()).await
     }
 
-    /// The commit must come after every commit that ended before it began; a single statement's transaction began
-    /// after all of them, so that its start timestamp is enough.
+    /// Returns the lower bound on the commit timestamp that orders this commit after all commits that
+    /// finished before it began. For an autocommit statement, the start timestamp already guarantees this.
     async fn min_commit_ts_floor(&self) -> Result<u64> {
         if self.autocommit { Ok(0) } else { Ok(self.core.cluster.timestamp().await?.0 + 1) }
     }
 
-    /// Prewrites items (by index). `whole`: they are the entire transaction, so that one phase may do.
+    /// Prewrites the mutations with the given indexes. `try_one_pc` means that they are the entire
+    /// transaction, so 1PC may be used.
     ///
-    /// Goes round by round, not by recursion: a store that is away for long is asked hundreds of times.
+    /// It loops instead of recursing, because an unavailable store may be retried hundreds of times.
     async fn prewrite(
         &self,
         items: Vec<usize>,
@@ -199,7 +209,7 @@ impl Committer {
         }
     }
 
-    /// Several batches at once; answers the items whose regions moved.
+    /// Prewrites several batches concurrently and returns the mutations whose regions moved.
     async fn prewrite_batches(
         &self,
         batches: &[(Arc<Region>, Vec<usize>)],
@@ -227,7 +237,7 @@ impl Committer {
                         left.extend_from_slice(items);
                         *backoff = spent;
                     }
-                    // A definite refusal tells more than a lost answer.
+                    // Prefer a definite rejection over an error with an unknown outcome.
                     Err(error) if failure.as_ref().is_none_or(|known| !is_definite(known)) => {
                         failure = Some(error);
                     }
@@ -244,7 +254,7 @@ impl Committer {
         failure.map_or(Ok(left), Err)
     }
 
-    /// Regions of items, in requests of bounded size; the primary's first.
+    /// Groups mutations by region into batches of bounded size, with the primary's batch first.
     async fn batches(
         &self,
         items: Vec<usize>,
@@ -278,7 +288,8 @@ impl Committer {
         Ok(batches)
     }
 
-    /// One request's worth. `None`: the items may belong to several regions by now.
+    /// Prewrites one batch. Returns `None` after a region error, because the mutations may now span several
+    /// regions.
     async fn prewrite_batch(
         &self,
         region: &Arc<Region>,
@@ -322,7 +333,8 @@ impl Committer {
     }
 
     fn prewritten(&self, answer: &PrewriteResponse, items: &[usize], one_pc: bool) -> Prewritten {
-        // Where nothing was locked, nothing can stand in the way: those who find the other locks would commit them.
+        // A batch without locks cannot force a fallback, because lock resolution would commit the other locks
+        // regardless.
         let has_locks = items.iter().any(|i| self.items[*i].is_locked());
         let fell_back = self.async_commit && has_locks && answer.min_commit_ts == 0;
         let one_pc_commit_ts = if one_pc { answer.one_pc_commit_ts } else { 0 };
@@ -358,9 +370,9 @@ impl Committer {
             txn_size: items.len() as u64,
             for_update_ts: self.for_update_ts.0,
             min_commit_ts: floor.max(self.start_ts.0 + 1).max(self.for_update_ts.0 + 1),
-            // One phase that falls back leaves ordinary locks, for which the two phases are there.
+            // If 1PC falls back, it leaves ordinary locks that are committed with 2PC.
             use_async_commit: self.async_commit && !one_pc,
-            // Beyond it the stores leave the decision to the two phases.
+            // Above this timestamp, the stores fall back to 2PC.
             max_commit_ts: self.gate.as_ref().map_or(0, |gate| gate.open_until().0.max(1)),
             secondaries,
             try_one_pc: one_pc,
@@ -368,7 +380,7 @@ impl Committer {
         }
     }
 
-    /// Resolves or waits for locks; anything else fails.
+    /// Resolves or waits for the locks that blocked a prewrite. Any other key error fails the commit.
     async fn on_prewrite_errors(
         &self,
         errors: Vec<KeyError>,
@@ -384,8 +396,9 @@ impl Committer {
             }
         }
         let Some(first) = locks.first().cloned() else { return Ok(()) };
-        // Two that have each locked a part would wait for one another, and no detector hears of it. The older one gives way: it
-        // would conflict with the other's commit anyway. A pessimistic one never gives way, so it is not waited for long.
+        // Two commits that each hold some locks could wait for each other without the deadlock detector
+        // knowing. The older one aborts, since it would conflict with the other's commit anyway. A
+        // pessimistic transaction never aborts this way, so the wait for one is limited.
         let may_hold_locks = self.for_update_ts.is_zero() && self.spread.load(Ordering::Relaxed);
         let is_long = begun.elapsed() > HOLDING_WAIT_MAX;
         let goes_first =
@@ -422,12 +435,12 @@ impl Committer {
         Error::Aborted { start_ts: self.start_ts, message }
     }
 
-    /// Cleans up, unless the transaction may be committed.
+    /// Cleans up after a failed prewrite, unless the transaction may have committed.
     async fn on_prewrite_failure(&self, error: Error, backoff: &Backoff) -> Error {
         if backoff.maybe_executed() && self.deciding.load(Ordering::Relaxed) && !is_definite(&error) {
             return Error::ResultUndetermined(error.to_string());
         }
-        // One refused request has written nothing: only locks taken before it are there.
+        // A single rejected request has written nothing, so only earlier pessimistic locks remain.
         let nothing_written = !self.spread.load(Ordering::Relaxed) && !backoff.maybe_executed();
         let cleanup = if nothing_written { self.release_locks().await } else { self.roll_back().await };
         if let Err(failure) = cleanup {
@@ -507,8 +520,9 @@ impl Committer {
         error
     }
 
-    /// When the primary was committed: at `commit_ts`, unless somebody who met its lock was faster. `None` asks for a later timestamp:
-    /// a reader was promised that nothing commits before it.
+    /// Commits the primary key and returns its commit timestamp, which is `commit_ts` unless a lock resolver
+    /// committed it first. Returns `None` if a reader has pushed `min_commit_ts`, so that a later timestamp
+    /// is needed.
     async fn commit_primary(&self, commit_ts: Timestamp, backoff: &mut Backoff) -> Result<Option<Timestamp>> {
         let request = self.commit_request(vec![self.primary.clone()], commit_ts);
         let pd_key = codec::encoded_bytes(&self.primary);
@@ -520,9 +534,9 @@ impl Committer {
         }
     }
 
-    /// Commits all keys but `done`. Nobody waits: readers that meet the locks finish the work as well.
+    /// Commits all keys except `done` in the background. Readers that encounter the locks also resolve them.
     fn commit_in_background(mut self, commit_ts: Timestamp, done: Option<Bytes>) {
-        // The stores have the values.
+        // The stores already have the values.
         self.items.iter_mut().for_each(|item| item.value = Bytes::new());
         let left = |i: &usize| done.as_ref() != Some(&self.items[*i].key);
         let pending: Vec<usize> = self.locked_items().filter(left).collect();
@@ -542,7 +556,8 @@ impl Committer {
             for (region, items) in self.batches(std::mem::take(&mut pending), &mut backoff).await? {
                 let keys = self.keys(&items);
                 let sent = if items.iter().any(|i| self.items[*i].op == Op::SharedLock) {
-                    // Repeated, a commit would ask for records that shared locks need not leave.
+                    // A retried commit request would require commit records, which shared locks may not
+                    // leave.
                     let request = resolve_request(self.start_ts.0, commit_ts.0, keys);
                     self.core
                         .cluster
@@ -587,7 +602,8 @@ impl Committer {
     }
 }
 
-/// Grows with the square root of the size: larger transactions take longer to commit.
+/// Returns the lock TTL, which grows with the square root of the size because larger transactions take longer
+/// to commit.
 fn patience_ms(size_bytes: usize) -> u64 {
     if size_bytes <= SMALL_TXN_BYTES {
         return TTL_MS_MIN;
@@ -596,7 +612,7 @@ fn patience_ms(size_bytes: usize) -> u64 {
     ((6000.0 * mib.sqrt()) as u64).clamp(TTL_MS_MIN, TTL_MS_MAX)
 }
 
-/// Whether the store said for certain that nothing was committed.
+/// Returns whether the error proves that nothing was committed.
 fn is_definite(error: &Error) -> bool {
     matches!(
         error,

@@ -1,7 +1,8 @@
-//! Plans sent to the stores that hold the rows: region by region, page by page, several regions at once.
+//! The coprocessor client: sends plans to the stores that hold the rows, several regions at a time, and
+//! streams the results in pages.
 //!
-//! Where there are fewer regions than may be asked at once, a region's first page says where to cut the rest, and its parts are asked for side by side.
-//! Their pages come in the order of keys all the same.
+//! If there are fewer regions than the concurrency limit, a region's first page supplies split keys for the
+//! rest of its range, and the parts are requested in parallel. Their pages are still delivered in key order.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -19,45 +20,46 @@ use crate::region_cache::Region;
 use crate::sender::Sent;
 use crate::txn::{KeyRange, Snapshot, results};
 
-/// Pages of a region that wait to be taken.
+/// Maximum number of buffered pages per region.
 const PAGES_AHEAD: usize = 2;
 
-/// What to run, and how.
+/// A coprocessor plan and its execution options.
 #[derive(Debug, Clone)]
 pub struct Computation {
     /// `coprocessor.Request.tp`.
     pub kind: i64,
     /// `coprocessor.Request.data`.
     pub plan: Bytes,
-    /// The plan reads from the last key to the first.
+    /// Whether the plan scans in descending key order.
     pub desc: bool,
-    /// Answers come in the order of keys.
+    /// Whether pages must be delivered in key order.
     pub keep_order: bool,
-    /// Regions asked at once.
+    /// Maximum number of regions queried concurrently.
     pub concurrency: usize,
-    /// Rows of a region's first page; later ones double. 0 leaves it to the store.
+    /// Number of rows in a region's first page; each later page doubles it. 0 lets the store decide.
     pub first_page_rows: u64,
-    /// Earlier answers to the same plan serve where their regions have not changed.
+    /// Whether to use the coprocessor cache for regions that have not changed.
     pub takes_kept_answers: bool,
 }
 
-/// One answer of a store.
+/// One page of results from a store.
 #[derive(Debug)]
 pub struct Page {
+    /// The encoded result rows.
     pub data: Bytes,
-    /// It was given earlier, and still holds.
+    /// Whether the page came from the coprocessor cache.
     pub was_kept: bool,
 }
 
-/// What a computation has cost so far.
+/// Execution statistics of a coprocessor request.
 #[derive(Debug, Default)]
 pub struct ComputeStats {
-    /// Parts of ranges within a region.
+    /// Number of per-region tasks.
     pub regions: AtomicU64,
     pub requests: AtomicU64,
-    /// Requests that had to be repeated: regions that moved, locks in the way.
+    /// Number of RPCs retried because of region errors or locks.
     pub retries: AtomicU64,
-    /// Bytes of answers.
+    /// Total size of the responses, excluding cache hits.
     pub bytes: AtomicU64,
 }
 
@@ -67,15 +69,16 @@ enum Message {
     Failed(Error),
 }
 
-/// The pages of a computation. Dropping it stops what still runs.
+/// The stream of pages of a coprocessor request. Dropping it cancels the outstanding tasks.
 pub struct Computing {
     snapshot: Snapshot,
     job: Arc<Computation>,
     stats: Arc<ComputeStats>,
-    /// In scan order; not cut by region yet.
+    /// The ranges in scan order, until they are split by region.
     ranges: Option<Vec<KeyRange>>,
     waiting: VecDeque<VecDeque<KeyRange>>,
-    /// One per running region, in scan order; all the same where the order does not matter.
+    /// One receiver per running task, in scan order. Unordered requests use the shared `unordered` channel
+    /// instead.
     running: VecDeque<mpsc::Receiver<Message>>,
     unordered: Option<(mpsc::Sender<Message>, mpsc::Receiver<Message>)>,
     active: usize,
@@ -102,13 +105,17 @@ impl Computing {
         }
     }
 
-    /// What it has cost so far.
+    /// Returns the execution statistics so far.
     #[must_use]
     pub fn stats(&self) -> &Arc<ComputeStats> {
         &self.stats
     }
 
-    /// The next answer; `None` at the end.
+    /// Returns the next page, or `None` at the end.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a region stays unavailable, a lock cannot be resolved or the plan fails in a store.
     pub async fn next_page(&mut self) -> Result<Option<Page>> {
         if let Some(ranges) = self.ranges.take() {
             self.waiting = cut_by_region(&self.snapshot, ranges, self.job.desc).await?;
@@ -174,19 +181,19 @@ impl Computing {
     }
 }
 
-/// Only a panic ends a task without a word, and only who is gone takes no pages.
+/// Error for a closed page channel, which means that a task panicked or the consumer was dropped.
 fn abandoned() -> Error {
     Error::Coprocessor("a request was abandoned".to_owned())
 }
 
-/// One region's share of the work, or what has become of the region.
+/// The work for one region, or for the regions that it has since split into.
 #[derive(Clone)]
 struct Task {
     snapshot: Snapshot,
     job: Arc<Computation>,
     stats: Arc<ComputeStats>,
     page_rows: u64,
-    /// Requests that it may have at once, until its first page has come.
+    /// Maximum number of parts into which the task may split after its first page.
     parts_max: usize,
 }
 
@@ -218,7 +225,8 @@ impl Task {
         Ok(())
     }
 
-    /// Reads ranges to their end, or until the store says where to cut what is left of them.
+    /// Reads the ranges to the end, or until the store returns split keys for the remainder, which are then
+    /// returned.
     async fn read(
         &mut self,
         ranges: &mut VecDeque<KeyRange>,
@@ -248,7 +256,7 @@ impl Task {
         Ok(Vec::new())
     }
 
-    /// `None`: the region moved, or a lock was in the way.
+    /// Sends one RPC. Returns `None` if it must be retried because of a region error or a lock.
     async fn ask(
         &self,
         region: &Arc<Region>,
@@ -298,7 +306,7 @@ impl Task {
     }
 }
 
-/// The region that holds what is to be read next.
+/// Returns the region that contains the next key to read.
 async fn locate(
     snapshot: &Snapshot,
     ranges: &VecDeque<KeyRange>,
@@ -319,17 +327,18 @@ fn bound(region: &Region, key: &[u8]) -> Result<Option<Bytes>> {
     }
     let decoded = codec::decode_bytes_exact(key);
     let decoded =
-        decoded.map_err(|_| Error::Protocol(format!("region {} has a bound that is no key", region.id())))?;
+        decoded.map_err(|_| Error::Protocol(format!("region {} has a boundary that is not an encoded key", region.id())))?;
     Ok(Some(decoded.into()))
 }
 
-/// Takes the ranges that lie in the region off the front, cutting the last where the region ends.
+/// Removes the leading ranges that lie in `region`, splitting the last one at the region boundary.
 fn take_within(ranges: &mut VecDeque<KeyRange>, region: &Region, desc: bool) -> Result<VecDeque<KeyRange>> {
     let far = if desc { bound(region, region.start_key())? } else { bound(region, region.end_key())? };
     Ok(take_before(ranges, far, desc))
 }
 
-/// Takes what comes before a key in scan order off the front; all of it without a key.
+/// Removes everything before `boundary` in scan order from the front of `ranges`, or all ranges if it is
+/// `None`.
 fn take_before(ranges: &mut VecDeque<KeyRange>, far: Option<Bytes>, desc: bool) -> VecDeque<KeyRange> {
     let mut within = VecDeque::new();
     while let Some(range) = ranges.pop_front() {
@@ -362,7 +371,7 @@ fn give_back(ranges: &mut VecDeque<KeyRange>, unread: VecDeque<KeyRange>) {
     }
 }
 
-/// What of the ranges lies behind a key in scan order.
+/// Returns the parts of `ranges` that come after `at` in scan order.
 fn behind(ranges: VecDeque<KeyRange>, at: &Bytes, desc: bool) -> VecDeque<KeyRange> {
     let cut = |range: KeyRange| match desc {
         false if range.start < *at => KeyRange { start: at.clone(), ..range },
@@ -372,7 +381,7 @@ fn behind(ranges: VecDeque<KeyRange>, at: &Bytes, desc: bool) -> VecDeque<KeyRan
     ranges.into_iter().map(cut).filter(|range| range.start < range.end).collect()
 }
 
-/// The ranges of each region, in scan order.
+/// Groups the ranges by region, in scan order.
 async fn cut_by_region(
     snapshot: &Snapshot,
     ranges: Vec<KeyRange>,

@@ -1,17 +1,19 @@
-//! Until when a transaction may commit, where that is not its own affair.
+//! Commit timestamp bound: stops a transaction from committing after an external deadline, such as the expiry
+//! of its schema lease.
 
 use async_trait::async_trait;
 use rutile_proto::ids::Timestamp;
 
-/// Says up to which timestamp a transaction may commit.
+/// Decides up to which timestamp a transaction may commit.
 ///
-/// Timestamps are the cluster's, so it does not matter how slow the client is: who reads at a later timestamp than the one that was
-/// allowed has either met the transaction's locks, or seen all of it.
+/// The bound is a cluster timestamp, so client delays do not matter: a reader at a later timestamp either
+/// encounters the transaction's locks or sees all of its writes.
 #[async_trait]
 pub trait CommitGate: Send + Sync {
-    /// Up to which timestamp nobody has to be asked.
+    /// Returns the largest commit timestamp that is allowed without further checks.
     fn open_until(&self) -> Timestamp;
 
-    /// Whether the transaction may commit at `ts`; may take its time to find out, as the transaction's locks are kept alive.
+    /// Returns whether the transaction may commit at `ts`. The check may be slow, because the transaction's
+    /// locks are kept alive meanwhile.
     async fn admits(&self, ts: Timestamp) -> bool;
 }

@@ -1,5 +1,5 @@
-//! The first half of garbage collection: no lock of an old transaction may be left, since what became of its owner is
-//! written in records that are about to be removed.
+//! The resolve-locks phase of garbage collection. Locks of old transactions must be resolved first, because
+//! GC removes the records that hold their status.
 
 use bytes::Bytes;
 use rutile_proto::ids::Timestamp;
@@ -10,11 +10,11 @@ use crate::error::{Error, Result};
 use crate::sender::Sent;
 use crate::txn::TxnCore;
 
-/// Locks of one request.
+/// Maximum number of locks per `ScanLock` request.
 const LOCKS_MAX: u32 = 1024;
 
-/// Finishes all transactions that began at or before `safe_point` and are gone. Answers the safe point that this makes
-/// possible: `safe_point` itself, or a timestamp below the oldest of them that still lives.
+/// Resolves the locks of all abandoned transactions that started at or before `safe_point`. Returns the
+/// highest usable safe point: `safe_point`, or a timestamp just below the oldest live transaction.
 pub(crate) async fn finish_transactions(core: &TxnCore, safe_point: Timestamp) -> Result<Timestamp> {
     let mut possible = safe_point;
     let mut pd_key = Bytes::new();
@@ -34,7 +34,7 @@ pub(crate) async fn finish_transactions(core: &TxnCore, safe_point: Timestamp) -
                 Sent::Relocate => break true,
             };
             if let Some(error) = answer.error {
-                return Err(Error::Protocol(format!("looking for old locks: {error:?}")));
+                return Err(Error::Protocol(format!("scanning for old locks: {error:?}")));
             }
             let last = answer.locks.last().map(|lock| lock.key.clone());
             let full = answer.locks.len() >= LOCKS_MAX as usize;

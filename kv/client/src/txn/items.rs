@@ -1,4 +1,4 @@
-//! What a commit has to do with each key of its transaction.
+//! Builds the prewrite mutations of a transaction from its write buffer and locks.
 
 use bytes::Bytes;
 use rutile_proto::kvrpcpb::Op;
@@ -6,7 +6,7 @@ use rutile_proto::kvrpcpb::prewrite_request::PessimisticAction;
 
 use crate::txn::transaction::State;
 
-/// One key of the transaction.
+/// The mutation of one key.
 #[derive(Clone)]
 pub(super) struct Item {
     pub op: Op,
@@ -16,7 +16,7 @@ pub(super) struct Item {
 }
 
 impl Item {
-    /// Whether prewriting leaves a lock that commit removes.
+    /// Returns whether prewrite leaves a lock that the commit must remove.
     pub fn is_locked(&self) -> bool {
         self.op != Op::CheckNotExists
     }
@@ -26,7 +26,7 @@ impl Item {
     }
 }
 
-/// Writes, and locked keys that were not written.
+/// Returns the mutations for all writes and for the keys that were locked but not written.
 pub(super) fn items_of(state: &State, pessimistic: bool) -> Vec<Item> {
     let action = |key: &Bytes, must_not_exist: bool| match state.locked.get(key) {
         Some(lock) if pessimistic && !lock.uncertain => PessimisticAction::DoPessimisticCheck,
@@ -38,7 +38,7 @@ pub(super) fn items_of(state: &State, pessimistic: bool) -> Vec<Item> {
         let op = match (&entry.value, entry.must_not_exist) {
             (Some(_), true) => Op::Insert,
             (Some(_), false) => Op::Put,
-            // Pessimistic prewrites know no such check: the store takes a lock instead.
+            // Pessimistic prewrites do not support `CheckNotExists`, so the store takes a lock instead.
             (None, true) if !pessimistic => Op::CheckNotExists,
             (None, _) => Op::Del,
         };
@@ -51,7 +51,7 @@ pub(super) fn items_of(state: &State, pessimistic: bool) -> Vec<Item> {
     }
     let unwritten = state.locked.iter().filter(|(key, _)| state.buffer.get(key).is_none());
     for (key, lock) in unwritten {
-        // An uncertain lock that is not written need not be taken now.
+        // An uncertain lock on an unwritten key does not need to be acquired now.
         if !(pessimistic && lock.uncertain) {
             let action = action(key, false);
             let op = if lock.shared { Op::SharedLock } else { Op::Lock };

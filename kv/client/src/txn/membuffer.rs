@@ -1,7 +1,8 @@
-//! A transaction's own writes, in key order, with savepoints.
+//! The transaction's write buffer, ordered by key, with savepoints.
 //!
-//! Every write leaves the entry it replaced in an undo log; a savepoint is a length of that log. What the keys were before the
-//! statement that runs now is kept beside it: a statement that writes while it still reads does not meet its own writes.
+//! Every write pushes the replaced entry onto an undo log, and a savepoint is a length of that log. The
+//! entries as of the start of the current statement are also retained, so that a statement that writes while
+//! reading does not see its own writes (the Halloween problem).
 
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Bound;
@@ -11,21 +12,21 @@ use bytes::Bytes;
 use crate::error::{Error, Result};
 use crate::txn::KeyRange;
 
-/// What a key is to become.
+/// A buffered write.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Entry {
-    /// `None` deletes.
+    /// The new value, or `None` for a delete.
     pub value: Option<Bytes>,
-    /// The key must not exist when this transaction commits (it was inserted unchecked).
+    /// Whether the commit must verify that the key does not exist, because it was inserted without a check.
     pub must_not_exist: bool,
 }
 
-/// Of an entry beside its key and value: its place in the tree, and what allocations add.
+/// Memory overhead of an entry beyond its key and value: the tree node and allocator overhead.
 const ENTRY_OVERHEAD_BYTES: usize = 160;
-/// Of a line in the undo log, which shares key and value with the entries.
+/// Memory overhead of an undo record, which shares its key and value with the entries.
 const UNDO_OVERHEAD_BYTES: usize = 80;
 
-/// Own writes.
+/// The uncommitted writes of a transaction.
 #[derive(Debug, Default)]
 pub(crate) struct MemBuffer {
     entries: BTreeMap<Bytes, Entry>,
@@ -34,13 +35,13 @@ pub(crate) struct MemBuffer {
     before: Before,
 }
 
-/// What the writes of the statement that runs now have replaced.
+/// The entries overwritten by the current statement.
 #[derive(Debug, Default)]
 enum Before {
-    /// There were no writes before it.
+    /// The buffer was empty when the statement began.
     #[default]
     Nothing,
-    /// By key; other keys are as they were.
+    /// The previous entry of each key that the statement has written. Other keys are unchanged.
     Replaced(HashMap<Bytes, Option<Entry>>),
 }
 
@@ -53,17 +54,17 @@ impl MemBuffer {
         self.size_bytes
     }
 
-    /// What it takes of the memory, about.
+    /// Returns the approximate memory usage.
     pub fn memory_bytes(&self) -> usize {
         self.size_bytes + self.entries.len() * ENTRY_OVERHEAD_BYTES + self.undo.len() * UNDO_OVERHEAD_BYTES
     }
 
-    /// Own write of `key`: `Some(None)` is a deletion.
+    /// Returns the buffered write of `key`. `Some(None)` is a delete.
     pub fn get(&self, key: &[u8]) -> Option<Option<Bytes>> {
         self.entries.get(key).map(|e| e.value.clone())
     }
 
-    /// A statement begins.
+    /// Marks the start of a statement.
     pub fn begin_statement(&mut self) {
         self.before = match self.entries.is_empty() {
             true => Before::Nothing,
@@ -71,7 +72,7 @@ impl MemBuffer {
         };
     }
 
-    /// As [`MemBuffer::get`], without what the running statement has written.
+    /// Like [`MemBuffer::get`], but ignores the writes of the current statement.
     pub fn get_before(&self, key: &[u8]) -> Option<Option<Bytes>> {
         let Before::Replaced(replaced) = &self.before else { return None };
         match replaced.get(key) {
@@ -85,7 +86,11 @@ impl MemBuffer {
         self.write(key, Entry { value: Some(value), must_not_exist });
     }
 
-    /// Writes under a key that must not exist. A key that this transaction deleted before is known to be absent.
+    /// Inserts a key that must not exist. A key that this transaction has deleted is known to be absent.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Error::AlreadyExists` if the buffer already holds a value for the key.
     pub fn insert(&mut self, key: Bytes, value: Bytes, known_absent: bool) -> Result<()> {
         let must_not_exist = match self.entries.get(&key) {
             Some(Entry { value: Some(_), .. }) => return Err(Error::AlreadyExists { key }),
@@ -119,7 +124,7 @@ impl MemBuffer {
         }
     }
 
-    /// Own writes within a range, in key order.
+    /// Returns the buffered writes in a range, in key order.
     pub fn range(&self, range: &KeyRange) -> Vec<(Bytes, Option<Bytes>)> {
         if range.is_empty() || self.entries.is_empty() {
             return Vec::new();
@@ -129,7 +134,7 @@ impl MemBuffer {
         entries.map(|(k, e)| (k.clone(), e.value.clone())).collect()
     }
 
-    /// As [`MemBuffer::range`], without what the running statement has written.
+    /// Like [`MemBuffer::range`], but ignores the writes of the current statement.
     pub fn range_before(&self, range: &KeyRange) -> Vec<(Bytes, Option<Bytes>)> {
         let Before::Replaced(replaced) = &self.before else { return Vec::new() };
         let mut pairs = self.range(range);
@@ -146,7 +151,7 @@ impl MemBuffer {
         pairs
     }
 
-    /// Whether there are own writes within a range.
+    /// Returns whether there are buffered writes in a range.
     pub fn touches(&self, range: &KeyRange) -> bool {
         if range.is_empty() || self.entries.is_empty() {
             return false;
@@ -155,7 +160,7 @@ impl MemBuffer {
         self.entries.range::<[u8], _>((Bound::Included(&range.start[..]), end)).next().is_some()
     }
 
-    /// Takes out what was written within a range; nothing can be rolled back afterwards.
+    /// Removes and returns the writes in a range. If there are any, all savepoints become invalid.
     pub fn take(&mut self, range: &KeyRange) -> Vec<(Bytes, Option<Bytes>)> {
         let writes = self.range(range);
         if !writes.is_empty() {
@@ -168,13 +173,13 @@ impl MemBuffer {
         writes
     }
 
-    /// Nothing will be rolled back to a savepoint any more.
+    /// Frees the undo log, invalidating all savepoints.
     pub fn forget_undo(&mut self) {
         self.undo = Vec::new();
         self.before = Before::Nothing;
     }
 
-    /// All writes, in key order.
+    /// Iterates over all writes in key order.
     pub fn iter(&self) -> impl Iterator<Item = (&Bytes, &Entry)> {
         self.entries.iter()
     }

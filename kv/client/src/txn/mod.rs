@@ -37,18 +37,18 @@ pub use snapshot::Snapshot;
 pub use transaction::{LockOptions, LockWait, LockedValue, Savepoint, Transaction, TxnMode, TxnOptions};
 pub use view::ReadView;
 
-/// Bytes after which a store ends an answer with several pairs.
+/// Size at which a store ends a multi-pair response.
 const ANSWER_BYTES_MAX: u64 = 4 << 20;
 
-/// What every snapshot and transaction of a client shares.
+/// State shared by all snapshots and transactions of a client.
 pub(crate) struct TxnCore {
     pub(crate) results: Arc<results::Results>,
     pub cluster: Arc<Cluster>,
     pub resolver: Arc<resolver::LockResolver>,
     pub open: Arc<open::OpenTimestamps>,
-    /// What all members have, as far as that is known.
+    /// The oldest release in the cluster, as last fetched.
     pub release: Arc<RwLock<Release>>,
-    /// Keys that are not in the cluster.
+    /// Keys stored locally instead of in the cluster.
     pub private: Option<Arc<PrivateKeys>>,
 }
 
@@ -59,12 +59,12 @@ impl TxnCore {
         TxnCore { resolver, cluster, release, open: Arc::default(), results: Arc::default(), private: None }
     }
 
-    /// Whether all members know something.
+    /// Returns whether the whole cluster supports a feature.
     pub fn has(&self, feature: Feature) -> bool {
         self.release.read().has(feature)
     }
 
-    /// Where a key lives that is not in the cluster.
+    /// Returns the local store that owns `key`, if the key is not stored in the cluster.
     pub fn private_of(&self, key: &[u8]) -> Option<&Arc<PrivateKeys>> {
         self.private.as_ref().filter(|private| private.owns(key))
     }
@@ -73,25 +73,25 @@ impl TxnCore {
 /// Keys from `start` (inclusive) to `end` (exclusive); an empty `end` is unbounded.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeyRange {
-    /// First key.
+    /// Inclusive start key.
     pub start: Bytes,
-    /// Just after the last key.
+    /// Exclusive end key, or empty if unbounded.
     pub end: Bytes,
 }
 
 impl KeyRange {
-    /// The range between two keys.
+    /// Creates the range `[start, end)`.
     pub fn new(start: impl Into<Bytes>, end: impl Into<Bytes>) -> Self {
         KeyRange { start: start.into(), end: end.into() }
     }
 
-    /// Every key that begins with `prefix`.
+    /// Creates the range of all keys that start with `prefix`.
     #[must_use]
     pub fn prefix(prefix: &[u8]) -> Self {
         KeyRange { start: Bytes::copy_from_slice(prefix), end: codec::prefix_next(prefix) }
     }
 
-    /// Exactly one key.
+    /// Creates the range that contains only `key`.
     #[must_use]
     pub fn point(key: &[u8]) -> Self {
         let mut end = Vec::with_capacity(key.len() + 1);
@@ -100,13 +100,13 @@ impl KeyRange {
         KeyRange { start: Bytes::copy_from_slice(key), end: end.into() }
     }
 
-    /// Whether `key` lies inside.
+    /// Returns whether the range contains `key`.
     #[must_use]
     pub fn contains(&self, key: &[u8]) -> bool {
         rutile_proto::key::in_range(key, &self.start, &self.end)
     }
 
-    /// Whether no key lies inside.
+    /// Returns whether the range contains no key.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         !self.end.is_empty() && self.start >= self.end
@@ -118,21 +118,23 @@ impl KeyRange {
 pub struct KvPair {
     /// The key.
     pub key: Bytes,
-    /// The value; empty when only keys were asked for.
+    /// The value, which is empty in key-only scans.
     pub value: Bytes,
 }
 
-/// How to scan.
+/// Options of a scan.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ScanOptions {
-    /// At most so many pairs in all; `None` is no limit.
+    /// Maximum total number of pairs, or `None` for no limit.
     pub limit: Option<usize>,
-    /// From the range's end downwards.
+    /// Whether to scan in descending key order.
     pub reverse: bool,
-    /// Leave the values out.
+    /// Whether to omit the values.
     pub key_only: bool,
-    /// Only keys that were written after this timestamp, removed ones included, without values. Not in reverse.
+    /// Returns only the keys written after this timestamp, including deleted ones, without values. Not
+    /// supported in reverse scans.
     pub changed_since: Option<Timestamp>,
-    /// Changes will be asked for again: the stores note them for a while, so that it costs by what was written and not by what is stored.
+    /// Whether the caller will ask for changes again. The stores then maintain a change journal for a while,
+    /// so that the cost depends on the writes rather than on the data size.
     pub follows_changes: bool,
 }

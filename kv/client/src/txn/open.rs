@@ -1,4 +1,4 @@
-//! Which timestamps are being read at: garbage collection must leave their versions alone.
+//! Tracks the timestamps of open transactions and snapshots, whose versions GC must preserve.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,11 +6,11 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use rutile_proto::ids::Timestamp;
 
-/// Open transactions and snapshots of one client, by timestamp.
+/// Reference counts of the timestamps in use by one client.
 #[derive(Debug, Default)]
 pub(crate) struct OpenTimestamps(Mutex<BTreeMap<Timestamp, usize>>);
 
-/// Keeps one timestamp open until it is dropped.
+/// Keeps a timestamp registered until dropped.
 #[derive(Debug)]
 pub(crate) struct OpenGuard {
     all: Arc<OpenTimestamps>,
@@ -18,7 +18,8 @@ pub(crate) struct OpenGuard {
 }
 
 impl OpenTimestamps {
-    /// Opens `ts`. Reads of the newest data (`MAX`) need no versions: they are not counted.
+    /// Registers `ts`. `Timestamp::MAX` is not registered, because reads of the latest data need no old
+    /// versions.
     pub fn enter(self: &Arc<Self>, ts: Timestamp) -> Option<OpenGuard> {
         if ts == Timestamp::MAX {
             return None;
@@ -27,7 +28,7 @@ impl OpenTimestamps {
         Some(OpenGuard { all: Arc::clone(self), ts })
     }
 
-    /// The oldest one.
+    /// Returns the oldest registered timestamp.
     pub fn oldest(&self) -> Option<Timestamp> {
         self.0.lock().first_key_value().map(|(ts, _)| *ts)
     }

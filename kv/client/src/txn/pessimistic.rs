@@ -1,4 +1,4 @@
-//! Pessimistic locks: taking them, keeping them alive, releasing them.
+//! Pessimistic locks: acquisition, TTL heartbeats and release.
 
 use std::collections::HashSet;
 use std::convert::Infallible;
@@ -24,12 +24,12 @@ use crate::txn::resolver::{flat, locked, ttl_ms_left};
 use crate::txn::transaction::LockedKey;
 use crate::txn::{LockOptions, LockWait, Transaction, TxnCore};
 
-/// A lock lives so long beyond the last sign of its owner.
+/// Time for which a lock stays valid after its owner's last heartbeat.
 const LOCK_TTL_MS: u64 = 20_000;
-/// Keys of one request.
+/// Maximum number of keys per request.
 const KEYS_MAX: usize = 2048;
 
-/// Locks `keys` and records their state in the transaction. Answers those that were skipped.
+/// Locks `keys` and records them in the transaction state. Returns the keys skipped by `SKIP LOCKED`.
 pub(crate) async fn lock_keys(
     txn: &Transaction,
     keys: &[Bytes],
@@ -58,7 +58,7 @@ pub(crate) async fn lock_keys(
     let result = locker.lock(wanted).await;
     txn.with_state(|state| {
         if state.locked.is_empty() {
-            // Nothing holds the primary: the next statement may choose another.
+            // No lock refers to the primary, so the next statement may choose another.
             state.primary = None;
         } else if state.heartbeat.is_none()
             && result.is_ok()
@@ -71,7 +71,7 @@ pub(crate) async fn lock_keys(
     Ok(locker.skipped.into_inner())
 }
 
-/// `None` is no waiting at all.
+/// Returns the lock wait deadline, or `None` if the request must not wait.
 fn deadline(wait: LockWait) -> Option<Instant> {
     match wait {
         LockWait::NoWait | LockWait::SkipLocked => None,
@@ -87,7 +87,7 @@ struct Locker<'a> {
 }
 
 impl Locker<'_> {
-    /// Whether the transaction has no lock yet, and so no primary that the others could refer to.
+    /// Returns whether the transaction holds no lock yet, and therefore has no primary.
     fn holds_nothing(&self) -> bool {
         self.txn.with_state(|state| state.locked.is_empty())
     }
@@ -106,7 +106,7 @@ impl Locker<'_> {
             }
             let alone = batches.len() == 1 && attempt == 0 && self.holds_nothing();
             let mut batches = batches.into_iter();
-            // The primary's batch goes first: the other locks refer to it.
+            // Lock the primary's batch first, because the other locks refer to it.
             while self.holds_nothing()
                 && let Some((region, keys)) = batches.next()
             {
@@ -124,7 +124,8 @@ impl Locker<'_> {
         Ok(())
     }
 
-    /// Locks keys of one region, waiting as allowed; answers keys whose region moved.
+    /// Locks keys of one region, waiting as the options allow. Returns the keys to retry after a region
+    /// error.
     async fn lock_batch(
         &self,
         region: Arc<Region>,
@@ -167,11 +168,11 @@ impl Locker<'_> {
         }
     }
 
-    /// Goes on without the key, unless its lock's owner is gone.
+    /// Drops a locked key from the request, unless the lock's owner has finished or expired.
     async fn skip_locked(&self, lock: LockInfo, keys: &mut Vec<Bytes>, backoff: &mut Backoff) -> Result<()> {
         let key = lock.key.clone();
         let now = self.txn.for_update_ts();
-        // A prewritten lock may be what is left of a transaction that is committed already.
+        // A prewrite lock may be left over from a transaction that has already committed.
         let all = flat(vec![lock]);
         let fresh = |l: &LockInfo| {
             l.lock_type() == Op::PessimisticLock && ttl_ms_left(l.lock_version, l.lock_ttl, now) > 0
@@ -188,7 +189,7 @@ impl Locker<'_> {
         Ok(())
     }
 
-    /// None of `keys` was locked: if the primary was to be among them and no lock refers to it yet, another may be.
+    /// Clears the primary if it was chosen from `keys`, which were not locked, and no lock refers to it yet.
     fn forget_primary(&self, keys: &[Bytes]) {
         self.txn.with_state(|state| {
             if state.locked.is_empty() && state.primary.as_ref().is_some_and(|primary| keys.contains(primary))
@@ -198,7 +199,8 @@ impl Locker<'_> {
         });
     }
 
-    /// With other keys, an absent one could be the primary to which their locks refer.
+    /// Returns whether `lock_only_if_exists` applies. It needs a single key; otherwise an absent key could be
+    /// the primary of the other locks.
     fn only_existing(&self, keys: &[Bytes]) -> bool {
         self.options.only_existing && self.options.return_values && keys.len() == 1
     }
@@ -229,7 +231,7 @@ impl Locker<'_> {
         }
     }
 
-    /// Records what the store answered about the keys it locked.
+    /// Records the locked keys and the values that the store returned.
     fn note(&self, keys: &[Bytes], answer: PessimisticLockResponse, locked_at: Timestamp) -> Result<()> {
         let with_values = self.options.return_values;
         if answer.not_founds.len() != keys.len() || (with_values && answer.values.len() != keys.len()) {
@@ -239,7 +241,7 @@ impl Locker<'_> {
         self.txn.with_state(|state| {
             for (key, not_found) in keys.iter().zip(answer.not_founds) {
                 let value = values.next().filter(|_| with_values && !not_found);
-                // A key that was locked before and is asked for its value stays locked since then.
+                // A key that is locked again to fetch its value keeps its original lock timestamp.
                 let known = state.locked.get(key).filter(|known| !known.uncertain);
                 if not_found && known.is_none() && self.only_existing(keys) {
                     continue;
@@ -262,7 +264,7 @@ impl Locker<'_> {
         Ok(())
     }
 
-    /// The keys may be locked: rollback has to look after them.
+    /// Records that the keys may be locked, so that a rollback releases them.
     fn note_uncertain(&self, keys: &[Bytes]) {
         self.txn.with_state(|state| {
             for key in keys {
@@ -274,7 +276,8 @@ impl Locker<'_> {
         });
     }
 
-    /// Waits, resolves or refreshes so that another try makes sense; otherwise fails.
+    /// Handles a key error by waiting, resolving the lock or refreshing `for_update_ts` so that a retry can
+    /// succeed. Otherwise fails.
     async fn on_error(
         &self,
         error: KeyError,
@@ -292,7 +295,7 @@ impl Locker<'_> {
             return match self.deadline {
                 None => Err(Error::LockNoWait { key: lock.key, lock_ts }),
                 Some(at) if Instant::now() >= at => Err(Error::LockWaitTimeout { key: lock.key }),
-                // The store has waited already; it keeps the queue fair, so ask again at once.
+                // The store has already waited and keeps the queue fair, so retry almost immediately.
                 Some(_) => {
                     let mut pause = Backoff::new(Backoff::WRITE_MS);
                     pause.wait(BackoffKind::TxnLock, locked(&lock)).await
@@ -303,11 +306,11 @@ impl Locker<'_> {
             if !self.options.refresh_on_conflict {
                 return Err(conflict(conflicting));
             }
-            // Another lock of this call may have refreshed it meanwhile.
+            // Another batch of this call may have refreshed it already.
             if self.txn.for_update_ts() <= asked {
                 self.txn.refresh_for_update_ts().await?;
             }
-            // A commit without a timestamp of its own (one phase, async) may be one ahead of the latest.
+            // A 1PC or async commit timestamp may be one greater than the latest allocated timestamp.
             let commit_ts = Timestamp(conflicting.conflict_commit_ts);
             self.txn.with_state(|state| state.for_update_ts = state.for_update_ts.max(commit_ts));
             return Ok(());
@@ -323,14 +326,15 @@ impl Locker<'_> {
     }
 }
 
-/// Keeps the primary alive until the transaction's commit begins, which goes on with it.
+/// Sends heartbeats for the primary lock until the commit starts and takes over.
 fn spawn_heartbeat(txn: &Transaction, primary: Bytes) -> tokio::task::AbortHandle {
     let start_ts = txn.start_ts_now().unwrap_or_default();
     let beats = keep_alive(txn.core().clone(), start_ts, txn.begun(), primary, LOCK_TTL_MS);
     tokio::spawn(beats).abort_handle()
 }
 
-/// Keeps the primary alive until it is dropped, and for `ttl_ms` at most beyond the end of this process. That the primary has no lock yet is no error.
+/// Extends the primary lock's TTL until the future is dropped. The lock outlives this process by at most
+/// `ttl_ms`. It is not an error if the primary is not locked yet.
 pub(crate) async fn keep_alive(
     core: Arc<TxnCore>,
     start_ts: Timestamp,
@@ -342,7 +346,7 @@ pub(crate) async fn keep_alive(
     let mut pause = interval;
     loop {
         tokio::time::sleep(pause).await;
-        // Sooner, unless it gets through.
+        // Retry sooner unless the heartbeat succeeds.
         pause = interval / 3;
         let request = TxnHeartBeatRequest {
             primary_lock: primary.clone(),
@@ -360,7 +364,7 @@ pub(crate) async fn keep_alive(
     }
 }
 
-/// Releases pessimistic locks; keys without a lock are no error.
+/// Releases pessimistic locks. Keys that are not locked are ignored.
 pub(crate) async fn release(core: &Arc<TxnCore>, start_ts: Timestamp, keys: Vec<Bytes>) -> Result<()> {
     let mut backoff = Backoff::new(Backoff::WRITE_MS);
     let mut pending = keys;

@@ -1,8 +1,8 @@
-//! Keys that only one session knows: they live in this process, not in the cluster, and their values do not outlive the session.
+//! Session-private keys, stored in this process instead of the cluster and dropped with the session.
 //!
-//! A client may have such a range of keys ([`Client::with_private_range`](crate::Client::with_private_range)). Transactions write there
-//! as anywhere else, with savepoints and rollback; what is committed goes to memory instead of the stores. As nobody else can write
-//! there, nothing is locked, and there is one version of each key: the newest.
+//! A client may have one such range ([`Client::with_private_range`](crate::Client::with_private_range)).
+//! Transactions write to it as usual, with savepoints and rollback, but commits go to memory. There are no
+//! other writers, so nothing is locked and only the latest version of each key is stored.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -12,7 +12,7 @@ use parking_lot::RwLock;
 
 use crate::txn::{KeyRange, KvPair};
 
-/// Of an entry beside its key and value: its place in the tree, and what allocations add.
+/// Memory overhead of an entry beyond its key and value: the tree node and allocator overhead.
 const ENTRY_OVERHEAD_BYTES: usize = 120;
 
 /// The committed pairs of a private range.
@@ -25,7 +25,7 @@ pub struct PrivateKeys {
 #[derive(Debug, Default)]
 struct State {
     pairs: BTreeMap<Bytes, Bytes>,
-    /// What keys may begin with.
+    /// The open key prefixes.
     prefixes: BTreeSet<Bytes>,
     memory_bytes: usize,
 }
@@ -39,17 +39,17 @@ impl PrivateKeys {
         &self.range
     }
 
-    /// Whether a key is one of these.
+    /// Returns whether `key` is in the private range.
     pub(crate) fn owns(&self, key: &[u8]) -> bool {
         self.range.contains(key)
     }
 
-    /// Keys that begin so are kept from now on, until [`PrivateKeys::close`].
+    /// Starts storing keys with this prefix, until [`PrivateKeys::close`].
     pub fn open(&self, prefix: impl Into<Bytes>) {
         self.state.write().prefixes.insert(prefix.into());
     }
 
-    /// Forgets all keys that begin so, those included that a running transaction is about to write.
+    /// Deletes all keys with this prefix, and discards any that a running transaction commits later.
     pub fn close(&self, prefix: &[u8]) {
         let mut state = self.state.write();
         state.prefixes.remove(prefix);
@@ -60,7 +60,7 @@ impl PrivateKeys {
         state.memory_bytes -= gone.iter().map(|(key, value)| size_of(key, value)).sum::<usize>();
     }
 
-    /// What all of it takes of the memory, about.
+    /// Returns the approximate memory usage.
     #[must_use]
     pub fn memory_bytes(&self) -> usize {
         self.state.read().memory_bytes
@@ -70,7 +70,7 @@ impl PrivateKeys {
         self.state.read().pairs.get(key).cloned()
     }
 
-    /// The first pairs of a range, or the last ones from its end downwards.
+    /// Returns up to `limit` pairs from the start of a range, or from its end if `reverse` is set.
     pub(crate) fn page(&self, range: &KeyRange, reverse: bool, limit: usize, key_only: bool) -> Vec<KvPair> {
         if range.is_empty() {
             return Vec::new();
@@ -88,7 +88,7 @@ impl PrivateKeys {
         }
     }
 
-    /// What a transaction has written is committed.
+    /// Applies the writes of a committed transaction.
     pub(crate) fn apply(&self, writes: Vec<(Bytes, Option<Bytes>)>) {
         let mut state = self.state.write();
         for (key, value) in writes {

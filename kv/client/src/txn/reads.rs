@@ -1,8 +1,10 @@
-//! What a serializable transaction has read: at its end all of it must be as it was.
+//! Read-set validation for serializable transactions: everything that a transaction read must be unchanged
+//! when it ends.
 //!
-//! Each statement reads at a timestamp of its own. The transaction is as good as if it had happened at its commit timestamp when nobody
-//! has written in the ranges it read between then and there; the check is itself a read at the commit timestamp, so that nobody who is
-//! about to write there can commit before it any more.
+//! Each statement reads at its own timestamp. The transaction is equivalent to one that ran entirely at its
+//! commit timestamp if none of the ranges it read was written between the read and that timestamp. The
+//! validation is itself a read at the commit timestamp, so concurrent writers to those ranges can no longer
+//! commit before it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -15,17 +17,18 @@ use crate::error::{Error, Result};
 use crate::txn::transaction::LockedKey;
 use crate::txn::{KeyRange, ScanOptions, Snapshot, TxnCore};
 
-/// Beyond so many ranges of one statement, neighbours become one: more is checked than was read.
+/// Maximum number of ranges per read set. Beyond it, adjacent ranges are merged, so more is validated than
+/// was read.
 const RANGES_MAX: usize = 4096;
-/// Ranges that are checked at once.
+/// Number of ranges validated concurrently.
 const CHECKS_AT_ONCE: usize = 8;
 
-/// Ranges that one try of a statement has read at one timestamp. Cheap to clone.
+/// The ranges that one attempt of a statement read at one timestamp. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct Reads {
     try_number: u64,
     ts: Timestamp,
-    /// Ends (empty: unbounded) by starts; they neither overlap nor touch.
+    /// Maps start keys to end keys, where empty means unbounded. The ranges neither overlap nor touch.
     ranges: Arc<Mutex<BTreeMap<Bytes, Bytes>>>,
 }
 
@@ -34,12 +37,12 @@ impl Reads {
         Reads { try_number, ts, ranges: Arc::default() }
     }
 
-    /// The try of a statement that reads.
+    /// Returns the number of the statement attempt that made these reads.
     pub fn try_number(&self) -> u64 {
         self.try_number
     }
 
-    /// Notes that a range was read.
+    /// Records that a range was read.
     pub fn add(&self, range: KeyRange) {
         if range.is_empty() {
             return;
@@ -80,7 +83,7 @@ fn insert(ranges: &mut BTreeMap<Bytes, Bytes>, KeyRange { mut start, mut end }: 
     ranges.insert(start, end);
 }
 
-/// Stores of another make do not tell what has changed: the range is read as it was and as it is.
+/// Validates a range by scanning it at both timestamps, for stores such as TiKV that cannot scan for changes.
 async fn compare(
     snapshots: [&Snapshot; 2],
     range: &KeyRange,
@@ -104,19 +107,19 @@ async fn compare(
     }
 }
 
-/// All reads of a transaction that ends, and what it has locked.
+/// The read sets and locked keys of a finishing transaction.
 pub(crate) struct ReadCheck {
     core: Arc<TxnCore>,
     start_ts: Timestamp,
     reads: Vec<Reads>,
-    /// The try of a statement that locked a key.
+    /// The statement attempt that locked each key.
     locked: BTreeMap<Bytes, u64>,
-    /// When the last of it was read.
+    /// Timestamp of the latest read or lock.
     read_at: Timestamp,
 }
 
 impl ReadCheck {
-    /// `None`: nothing was read that must be checked.
+    /// Returns `None` if there are no reads to validate.
     pub fn new(
         core: &Arc<TxnCore>,
         start_ts: Timestamp,
@@ -134,12 +137,21 @@ impl ReadCheck {
         Some(ReadCheck { core: core.clone(), start_ts, reads, locked, read_at })
     }
 
-    /// Fails unless everything that was read was there at one moment: enough for a transaction that writes nothing.
+    /// Validates that all reads were consistent at a single timestamp, which suffices for a read-only
+    /// transaction.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Error::ReadsChanged` if they were not. Also fails if a scan fails.
     pub async fn run_at_last_read(&self) -> Result<()> {
         self.run(self.read_at).await
     }
 
-    /// Fails if anybody has changed by `now` what was read before.
+    /// Validates that nothing that was read has changed by `now`.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Error::ReadsChanged` if something changed. Also fails if a scan fails.
     pub async fn run(&self, now: Timestamp) -> Result<()> {
         let snapshot = Snapshot::new(self.core.clone(), now).ignoring(self.start_ts);
         for reads in self.reads.iter().filter(|reads| reads.ts < now) {
@@ -152,7 +164,7 @@ impl ReadCheck {
     }
 
     async fn check(&self, snapshot: &Snapshot, reads: &Reads, range: &KeyRange) -> Result<()> {
-        // What was locked by then was judged again under its lock.
+        // Keys that were locked by then were re-evaluated under their lock.
         let is_guarded = |key: &Bytes| self.locked.get(key).is_some_and(|by| *by <= reads.try_number);
         if !self.core.has(crate::Feature::Files) {
             let then = Snapshot::new(self.core.clone(), reads.ts).ignoring(self.start_ts);

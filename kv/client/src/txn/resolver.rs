@@ -1,7 +1,8 @@
-//! Other transactions' locks: finds out what became of their owner, and finishes its work if it is gone.
+//! The lock resolver: determines the status of the transaction that owns a lock, and commits or rolls back
+//! the lock if that transaction has finished or expired.
 //!
-//! The primary key's record decides. A lock's owner is alive while its time to live, counted from its start timestamp
-//! in timestamp time, has not passed.
+//! The record of the primary key decides the status. A transaction is alive until its lock TTL has elapsed,
+//! measured in TSO time from its start timestamp.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -19,19 +20,20 @@ use crate::backoff::{Backoff, BackoffKind};
 use crate::error::{Error, Result};
 use crate::sender::{Cluster, Sent};
 
-/// Transactions whose fate is remembered.
+/// Maximum number of cached transaction statuses.
 const CACHE_MAX: usize = 4096;
-/// From this transaction size on, all its locks in the region are resolved at once.
+/// Transaction size from which all of its locks in a region are resolved at once.
 const LITE_TXN_SIZE_MAX: u64 = 256;
 
-/// What became of a lock's owner.
+/// Status of the transaction that owns a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fate {
     Committed(Timestamp),
     RolledBack,
-    /// Only this pessimistic lock is void; its transaction may live on.
+    /// Only this pessimistic lock is stale; its transaction may still be alive.
     LockVoid,
-    /// A reader that was given `pushed` may ignore the lock.
+    /// The transaction is alive. If `pushed` is set, its `min_commit_ts` is above the reader's timestamp, so
+    /// the reader may ignore the lock.
     Alive {
         pushed: bool,
         ttl_ms_left: u64,
@@ -39,7 +41,7 @@ enum Fate {
 }
 
 impl Fate {
-    /// As requests say it.
+    /// Returns the commit version for a `ResolveLock` request, where 0 means rollback.
     fn commit_version(self) -> u64 {
         match self {
             Fate::Committed(ts) => ts.0,
@@ -48,20 +50,21 @@ impl Fate {
     }
 }
 
-/// What the caller does about locks it met.
+/// Result of resolving a set of locks.
 #[derive(Debug, Default)]
 pub(crate) struct Resolution {
-    /// Wait before the next try: a live lock is left.
+    /// Whether a live lock remains, so that the caller must wait before retrying.
     pub wait: bool,
-    /// Live locks that a reader may ignore, as their owners will commit after it.
+    /// Start timestamps of live locks that a reader may ignore, because their transactions will commit after
+    /// it.
     pub ignore: Vec<u64>,
-    /// Time in which one of the live locks may expire.
+    /// Time until the first live lock may expire.
     pub ttl_ms_left: u64,
-    /// The oldest transaction among the live ones.
+    /// Start timestamp of the oldest live transaction.
     pub oldest_alive: Option<Timestamp>,
 }
 
-/// Resolves locks and remembers fates.
+/// Resolves locks and caches final transaction statuses.
 pub(crate) struct LockResolver {
     cluster: Arc<Cluster>,
     fates: DashMap<u64, Fate>,
@@ -72,7 +75,12 @@ impl LockResolver {
         LockResolver { cluster, fates: DashMap::new() }
     }
 
-    /// Resolves what can be resolved. A reader passes its timestamp, a writer zero.
+    /// Resolves the locks of finished or expired transactions. A reader passes its timestamp as `reader_ts`,
+    /// and a writer passes zero.
+    ///
+    /// # Errors
+    ///
+    /// Fails if PD or a region stays unavailable, or a store returns an unexpected key error.
     pub async fn resolve(
         &self,
         locks: Vec<LockInfo>,
@@ -154,7 +162,8 @@ impl LockResolver {
         }
     }
 
-    /// `None` asks to look again as if the transaction had no async commit.
+    /// Interprets a `CheckTxnStatus` response. `None` means that the check must be repeated with
+    /// `force_sync_commit`.
     async fn interpret(
         &self,
         answer: &CheckTxnStatusResponse,
@@ -184,7 +193,8 @@ impl LockResolver {
         }))
     }
 
-    /// The owner is gone: its transaction is committed if all its keys are locked, and rolled back otherwise.
+    /// Recovers an expired async-commit transaction: it is committed if all its keys are locked, and rolled
+    /// back otherwise.
     async fn recover_async_commit(&self, primary: &LockInfo, backoff: &mut Backoff) -> Result<Option<Fate>> {
         let mut pending = primary.secondaries.clone();
         let mut commit_ts = primary.min_commit_ts;
@@ -211,7 +221,7 @@ impl LockResolver {
                     return self.finish_async_commit(primary, fate, backoff).await;
                 }
                 if answer.locks.len() < keys.len() {
-                    // The key that lacks its lock can get none any more.
+                    // The check wrote a rollback record for the missing lock, so it can never be prewritten.
                     return self.finish_async_commit(primary, Fate::RolledBack, backoff).await;
                 }
                 if answer.locks.iter().any(|l| !l.use_async_commit) {
@@ -229,13 +239,13 @@ impl LockResolver {
         fate: Fate,
         backoff: &mut Backoff,
     ) -> Result<Option<Fate>> {
-        // The primary first: from now on its record tells.
+        // Resolve the primary first, so that its record holds the status from now on.
         self.resolve_keys(primary.lock_version, fate, vec![primary.primary_lock.clone()], backoff).await?;
         self.resolve_keys(primary.lock_version, fate, primary.secondaries.clone(), backoff).await?;
         Ok(Some(fate))
     }
 
-    /// Finishes the locks of one transaction.
+    /// Commits or rolls back the given locks of one transaction.
     async fn finish(&self, fate: Fate, locks: Vec<LockInfo>, backoff: &mut Backoff) -> Result<()> {
         let lock_ts = locks[0].lock_version;
         let (pessimistic, prewritten): (Vec<_>, Vec<_>) =
@@ -314,7 +324,7 @@ impl LockResolver {
     }
 }
 
-/// Each lock for itself, where several transactions share one.
+/// Expands shared locks into one entry per owning transaction.
 pub(crate) fn flat(locks: Vec<LockInfo>) -> Vec<LockInfo> {
     let each = |mut lock: LockInfo| match std::mem::take(&mut lock.shared_lock_infos) {
         shared if shared.is_empty() => vec![lock],
@@ -323,7 +333,7 @@ pub(crate) fn flat(locks: Vec<LockInfo>) -> Vec<LockInfo> {
     locks.into_iter().flat_map(each).collect()
 }
 
-/// The error of giving up on a lock.
+/// Builds the error returned when the wait for a lock is abandoned.
 pub(crate) fn locked(lock: &LockInfo) -> Error {
     Error::KeyIsLocked { key: lock.key.clone(), lock_ts: Timestamp(lock.lock_version) }
 }
@@ -332,7 +342,8 @@ fn encode(key: &Bytes, out: &mut Vec<u8>) {
     rutile_proto::codec::encode_bytes(out, key);
 }
 
-/// Finishes locks of one transaction: on `keys`, or in the whole region. A `commit_version` of 0 rolls them back.
+/// Builds a request that resolves one transaction's locks on `keys`, or in the whole region if `keys` is
+/// empty. A `commit_version` of 0 rolls them back.
 pub(crate) fn resolve_request(lock_ts: u64, commit_version: u64, keys: Vec<Bytes>) -> ResolveLockRequest {
     ResolveLockRequest { start_version: lock_ts, commit_version, keys, ..Default::default() }
 }
@@ -344,7 +355,7 @@ fn resolved(error: Option<rutile_proto::kvrpcpb::KeyError>) -> Result<()> {
     }
 }
 
-/// Milliseconds until a lock expires; 0 once it has.
+/// Returns the milliseconds until a lock expires, or 0 if it has expired.
 pub(crate) fn ttl_ms_left(lock_ts: u64, ttl_ms: u64, now: Timestamp) -> u64 {
     let expires_ms = Timestamp(lock_ts).physical_ms().saturating_add(ttl_ms);
     expires_ms.saturating_add(1).saturating_sub(now.physical_ms())

@@ -1,8 +1,10 @@
-//! Answers of regions to plans, kept for as long as the region does not change.
+//! The coprocessor cache: per-region plan results, valid while the region is unchanged. Its counterpart is
+//! TiDB's coprocessor cache.
 //!
-//! The store is asked every time, with the applied index at which it gave the answer: it checks lease and locks as for any read, and says
-//! whether it still is at that index. It lets an answer be kept only if the scan met no lock and no newer version, so that every later
-//! snapshot sees the same rows; an earlier one may not.
+//! Every request still goes to the store, with the applied index of the cached result. The store checks its
+//! lease and locks as for any read, and reports whether it is still at that index. A result is cacheable only
+//! if the scan saw no lock and no newer version, so that every later snapshot sees the same rows. An earlier
+//! snapshot may not.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,12 +19,12 @@ use rutile_proto::ids::{RegionId, Timestamp};
 const BYTES_MAX: u64 = 64 << 20;
 const REQUEST_BYTES_MAX: usize = 64 << 10;
 const ANSWER_BYTES_MAX: usize = 256 << 10;
-/// What an answer takes beside its data.
+/// Memory overhead of an entry beyond its data.
 const ENTRY_BYTES: usize = 512;
-/// Quicker answers are asked for again.
+/// Minimum response time for a result to be worth caching.
 const WORTH: Duration = Duration::from_micros(500);
 
-/// A region and what it was asked, without the timestamp.
+/// A region id and the encoded request, without its timestamp.
 pub(super) type Question = (RegionId, Vec<u8>);
 type Answer = Arc<(Timestamp, Response)>;
 
@@ -35,7 +37,7 @@ impl Weighter<Question, Answer> for Size {
     }
 }
 
-/// The result cache of a client.
+/// The coprocessor cache of a client.
 pub(crate) struct Results(Cache<Question, Answer, Size>);
 
 impl Default for Results {
@@ -44,23 +46,23 @@ impl Default for Results {
     }
 }
 
-/// By what the answer to a request without a timestamp is kept; `None` if that is too long.
+/// Returns the cache key of a request without a timestamp, or `None` if the request is too large.
 pub(super) fn question(region: RegionId, request: &Request) -> Option<Question> {
     (request.encoded_len() <= REQUEST_BYTES_MAX).then(|| (region, request.encode_to_vec()))
 }
 
 impl Results {
-    /// An answer that holds at a timestamp if its region has not changed.
+    /// Returns a cached response that is valid at `ts`, provided that the region has not changed.
     pub(super) fn get(&self, question: &Question, ts: Timestamp) -> Option<Response> {
         self.0.get(question).filter(|kept| kept.0 <= ts).map(|kept| kept.1.clone())
     }
 
-    /// Keeps an answer, if it may be kept and is worth it.
+    /// Caches a response if it is cacheable, small and was slow enough to compute.
     pub(super) fn offer(&self, question: Question, ts: Timestamp, answer: &Response, took: Duration) {
         if !answer.can_be_cached || took < WORTH || answer.data.len() > ANSWER_BYTES_MAX {
             return;
         }
-        // A copy: as it came it may be a part of a large buffer.
+        // Copy the response, because it may share a large receive buffer.
         if let Ok(copy) = Response::decode(Bytes::from(answer.encode_to_vec())) {
             self.0.insert(question, Arc::new((ts, copy)));
         }

@@ -1,4 +1,4 @@
-//! Pages of a range, region after region, merged with own writes.
+//! Range scanner: reads pages region by region and merges them with the transaction's buffered writes.
 
 use std::cmp::Ordering;
 use std::collections::VecDeque;
@@ -16,19 +16,19 @@ use crate::sender::Sent;
 use crate::txn::snapshot::lock_of;
 use crate::txn::{ANSWER_BYTES_MAX, KeyRange, KvPair, ScanOptions, Snapshot};
 
-/// Pairs of the first page, when no limit says otherwise; later pages grow.
+/// Number of pairs in the first page, unless the limit is smaller. Later pages grow.
 const FIRST_PAGE: usize = 128;
-/// Most pairs of a page.
+/// Maximum number of pairs per page.
 const PAGE_MAX: usize = 4096;
 
-/// An own write: `None` deletes.
+/// A buffered write, where `None` is a delete.
 type OwnWrite = (Bytes, Option<Bytes>);
 
-/// Reads a range page by page, in key order (descending when reversed), merged with a transaction's own writes where it
-/// was made by one. Cancel-safe: the page of a dropped `next_page` is read again.
+/// Reads a range page by page in key order (descending if reversed), merged with the transaction's buffered
+/// writes if it has any. Cancel-safe: the page of a dropped `next_page` is read again.
 pub struct Scanner {
     snapshot: Snapshot,
-    /// What is left of the range in the store.
+    /// The part of the range not yet read from the stores.
     range: KeyRange,
     at_end: bool,
     reverse: bool,
@@ -41,7 +41,7 @@ pub struct Scanner {
 }
 
 impl Scanner {
-    /// `own`: the writes within `range` in ascending order.
+    /// Creates a scanner. `own` holds the buffered writes within `range`, in ascending order.
     pub(crate) fn new(snapshot: Snapshot, range: KeyRange, options: ScanOptions, own: Vec<OwnWrite>) -> Self {
         let mut own = VecDeque::from(own);
         if options.reverse {
@@ -61,7 +61,12 @@ impl Scanner {
         }
     }
 
-    /// The next pairs (at least one), or `None` at the end.
+    /// Returns the next non-empty page, or `None` at the end.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a region stays unavailable, a lock blocks the read for too long or the snapshot is below the
+    /// GC safe point.
     pub async fn next_page(&mut self) -> Result<Option<Vec<KvPair>>> {
         while self.limit_left > 0 {
             if self.at_end && self.own.is_empty() {
@@ -85,14 +90,18 @@ impl Scanner {
         Ok(None)
     }
 
-    /// The pages as a stream, which keeps a request under way while its reader does something else.
+    /// Converts the scanner into a stream of pages, which keeps a pending request in flight between polls.
     pub fn into_pages(self) -> impl Stream<Item = Result<Vec<KvPair>>> {
         stream::try_unfold(self, |mut scanner| async move {
             Ok(scanner.next_page().await?.map(|page| (page, scanner)))
         })
     }
 
-    /// Everything that is left.
+    /// Reads all remaining pairs.
+    ///
+    /// # Errors
+    ///
+    /// Fails if reading a page fails.
     pub async fn collect(mut self) -> Result<Vec<KvPair>> {
         let mut all = Vec::new();
         while let Some(page) = self.next_page().await? {
@@ -105,7 +114,8 @@ impl Scanner {
         Ok(all)
     }
 
-    /// Own writes up to the last stored pair (all, at the end) join the page; a deletion hides a pair.
+    /// Merges the buffered writes up to the last stored pair (all of them at the end) into a page. A delete
+    /// hides the stored pair.
     fn merge(&mut self, stored: Vec<KvPair>) -> Vec<KvPair> {
         let reverse = self.reverse;
         let order = |a: &Bytes, b: &Bytes| if reverse { b.cmp(a) } else { a.cmp(b) };
@@ -138,7 +148,7 @@ impl Scanner {
         }
     }
 
-    /// The next pairs from the store; may be empty. Moves `range` on.
+    /// Fetches the next pairs from the store and advances `range`. The result may be empty.
     async fn fetch(&mut self) -> Result<Vec<KvPair>> {
         let mut backoff = Backoff::new(Backoff::READ_MS);
         let wanted = self.limit_left.saturating_add(self.own.len()).min(self.page);
@@ -180,7 +190,7 @@ impl Scanner {
                     continue;
                 }
             }
-            // Nothing is awaited between moving on and handing the pairs over.
+            // For cancel safety, there is no await between advancing the range and returning the pairs.
             if whole {
                 self.leave_region(&region)?;
             } else if let Some(last) = pairs.last() {
@@ -210,7 +220,7 @@ impl Scanner {
         }
     }
 
-    /// What of `before` was read when the scan has come to where it is.
+    /// Records the part of `before` that the last fetch consumed in the read set.
     fn note_read(&self, before: KeyRange) {
         let read = match (self.at_end, self.reverse) {
             (true, _) => before,
@@ -232,7 +242,7 @@ impl Scanner {
         self.at_end = self.range.is_empty() || (self.reverse && self.range.end.is_empty());
     }
 
-    /// Goes on at the region's far bound.
+    /// Advances the range to the next region in scan order.
     fn leave_region(&mut self, region: &Region) -> Result<()> {
         let bound = if self.reverse { region.start_key() } else { region.end_key() };
         if bound.is_empty() {
@@ -240,7 +250,7 @@ impl Scanner {
             return Ok(());
         }
         let bound = codec::decode_bytes_exact(bound)
-            .map_err(|_| Error::Protocol(format!("region {} has a bound that is no key", region.id())))?;
+            .map_err(|_| Error::Protocol(format!("region {} has a boundary that is not an encoded key", region.id())))?;
         if self.reverse {
             self.range.end = bound.into();
         } else {
@@ -251,7 +261,7 @@ impl Scanner {
     }
 }
 
-/// The pairs before the first locked key, and all locks met.
+/// Splits a response into the pairs before the first locked key and all locks found.
 fn split_locked(
     answer: Vec<kvrpcpb::KvPair>,
     ts: Timestamp,

@@ -1,4 +1,4 @@
-//! Reads at one timestamp.
+//! Snapshot reads at a fixed timestamp.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -22,33 +22,33 @@ use crate::txn::reads::Reads;
 use crate::txn::resolver::locked;
 use crate::txn::{ANSWER_BYTES_MAX, KeyRange, ScanOptions, Scanner, TxnCore};
 
-/// Most keys of one BatchGet.
+/// Maximum number of keys per `BatchGet` request.
 const BATCH_GET_KEYS_MAX: usize = 4096;
 
-/// What was read of some keys.
+/// Partial result of a batch get.
 #[derive(Default)]
 struct Page {
     found: HashMap<Bytes, Bytes>,
-    /// Not read: the answers were full.
+    /// Keys that were not read because the responses were full.
     left: Vec<Bytes>,
 }
 
 /// The committed data as of a timestamp. Cheap to clone.
 ///
-/// At `Timestamp::MAX` each single read sees the newest committed version, but several reads need not see the same
-/// moment: use it for one point read only.
+/// At `Timestamp::MAX`, each read sees the latest committed version, but several reads may see different
+/// states. Use it only for a single point get.
 #[derive(Clone)]
 pub struct Snapshot {
     core: Arc<TxnCore>,
     ts: Timestamp,
     from: ReadFrom,
-    /// Live locks whose owners will commit later than `ts`.
+    /// Start timestamps of live locks whose transactions will commit after `ts`.
     ignored: Arc<Mutex<Vec<u64>>>,
-    /// Where a serializable transaction notes what it reads.
+    /// The read set of a serializable transaction.
     reads: Option<Reads>,
-    /// Stores give way to other requests.
+    /// Whether requests are sent at low priority.
     background: bool,
-    /// Keeps the versions of `ts` as long as any clone lives, where no transaction does.
+    /// Protects `ts` from GC while any clone is alive, for snapshots outside a transaction.
     _open: Option<Arc<OpenGuard>>,
 }
 
@@ -58,18 +58,18 @@ impl Snapshot {
         Snapshot { core, ts, from, ignored, reads: None, background: false, _open: None }
     }
 
-    /// The same, noting what is read.
+    /// Returns a snapshot that records its reads in `reads`.
     pub(crate) fn noting(self, reads: Option<Reads>) -> Self {
         Snapshot { reads, ..self }
     }
 
-    /// The same, for work that gives way to what clients wait for.
+    /// Returns a snapshot whose requests have low priority and yield to foreground work.
     #[must_use]
     pub fn in_background(self) -> Self {
         Snapshot { background: true, ..self }
     }
 
-    /// The same, passing the locks of a transaction.
+    /// Returns a snapshot that ignores the locks of the given transaction.
     pub(crate) fn ignoring(self, start_ts: Timestamp) -> Self {
         Snapshot { ignored: Arc::new(Mutex::new(vec![start_ts.0])), ..self }
     }
@@ -82,18 +82,18 @@ impl Snapshot {
         }
     }
 
-    /// The same, read from these peers.
+    /// Returns a snapshot that reads from the given replicas.
     #[must_use]
     pub fn read_from(self, from: ReadFrom) -> Self {
         Snapshot { from, ..self }
     }
 
-    /// Which peers are read.
+    /// Returns the replica selection mode.
     pub(crate) fn from(&self) -> ReadFrom {
         self.from
     }
 
-    /// A snapshot that stands for itself: garbage collection leaves its versions alone.
+    /// Creates a standalone snapshot whose timestamp is protected from GC.
     pub(crate) fn open(core: Arc<TxnCore>, ts: Timestamp) -> Self {
         let open = core.open.enter(ts).map(Arc::new);
         Snapshot { _open: open, ..Snapshot::new(core, ts) }
@@ -103,14 +103,14 @@ impl Snapshot {
         &self.core
     }
 
-    /// The timestamp read at.
+    /// Returns the read timestamp.
     #[must_use]
     pub fn ts(&self) -> Timestamp {
         self.ts
     }
 
-    /// The value of `key`, if it can be had without waiting (the store is in this process and leads the region, no
-    /// lock is in the way); `None` tells to call [`Snapshot::get`].
+    /// Returns the value of `key` without waiting, if the leader store is in this process and no lock blocks
+    /// the read. On `None`, call [`Snapshot::get`].
     #[must_use]
     pub fn try_get(&self, key: &[u8]) -> Option<Option<Bytes>> {
         if self.reads.is_some() {
@@ -134,7 +134,13 @@ impl Snapshot {
         served.then(|| (!answer.not_found).then_some(answer.value))
     }
 
-    /// The value of `key`. At `Timestamp::MAX` it is the newest committed one, and no timestamp is asked for.
+    /// Returns the value of `key`. At `Timestamp::MAX`, it is the latest committed value and needs no TSO
+    /// request.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a region stays unavailable, a lock blocks the read for too long or the snapshot is below the
+    /// GC safe point.
     pub async fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
         if let Some(value) = self.try_get(key) {
             return Ok(value);
@@ -154,7 +160,12 @@ impl Snapshot {
         }
     }
 
-    /// The values of those `keys` that exist.
+    /// Returns the values of those `keys` that exist.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a region stays unavailable, a lock blocks the read for too long or the snapshot is below the
+    /// GC safe point.
     pub async fn batch_get(&self, keys: Vec<Bytes>) -> Result<HashMap<Bytes, Bytes>> {
         let (mut found, mut left) = self.batch_get_page(keys).await?;
         while !left.is_empty() {
@@ -165,7 +176,13 @@ impl Snapshot {
         Ok(found)
     }
 
-    /// The values of as many of the `keys` as fit into one answer of each store, and the keys that were not read.
+    /// Reads as many of `keys` as fit in one response per request. Returns the values found and the keys not
+    /// yet read.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a region stays unavailable, a lock blocks the read for too long or the snapshot is below the
+    /// GC safe point.
     pub async fn batch_get_page(&self, keys: Vec<Bytes>) -> Result<(HashMap<Bytes, Bytes>, Vec<Bytes>)> {
         let mut page = Page { found: HashMap::with_capacity(keys.len()), left: Vec::new() };
         if self.reads.is_some() {
@@ -211,7 +228,7 @@ impl Snapshot {
         Ok((page.found, page.left))
     }
 
-    /// Answers the keys that are to be read again because a region moved or a lock was in the way.
+    /// Reads keys of one region. Returns the keys to retry because of a region error or a lock.
     async fn batch_get_region(
         &self,
         region: &Arc<Region>,
@@ -254,13 +271,18 @@ impl Snapshot {
         Ok(again)
     }
 
-    /// The pairs of a range, in pages.
+    /// Returns a scanner over a range.
     #[must_use]
     pub fn scan(&self, range: KeyRange, options: ScanOptions) -> Scanner {
         Scanner::new(self.clone(), range, options, Vec::new())
     }
 
-    /// A sorted file of the beginning of the request's range.
+    /// Exports the first part of the request's range as a backup file.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a region stays unavailable, a lock blocks the read for too long or the snapshot is below the
+    /// GC safe point.
     pub async fn export(&self, request: ExportRequest) -> Result<ExportResponse> {
         let request = ExportRequest { version: self.ts.0, ..request };
         let (pd_key, mut backoff) = (txn_pd_key(&request.start_key), Backoff::new(Backoff::WRITE_MS));
@@ -274,7 +296,7 @@ impl Snapshot {
         }
     }
 
-    /// Resolves or waits for locks in the way of this snapshot.
+    /// Resolves or waits for locks that block this snapshot.
     pub(crate) async fn on_locks(&self, locks: Vec<LockInfo>, backoff: &mut Backoff) -> Result<()> {
         let Some(first) = locks.first() else { return Ok(()) };
         let failure = locked(first);
@@ -299,11 +321,11 @@ impl Snapshot {
     }
 }
 
-/// The lock that a read met.
+/// Extracts the lock from a read's key error, or converts any other key error.
 pub(crate) fn lock_of(error: KeyError, ts: Timestamp) -> Result<LockInfo> {
     match error.locked {
         Some(lock) => Ok(lock),
-        // Such as a timestamp below the GC safe point.
+        // For example, the timestamp is below the GC safe point.
         None if !error.abort.is_empty() => Err(Error::Aborted { start_ts: ts, message: error.abort }),
         None => Err(Error::Protocol(format!("read: {error:?}"))),
     }

@@ -1,4 +1,4 @@
-//! A transaction: own writes in memory, reads merged with them, locks, commit and rollback.
+//! The transaction API: buffered writes, reads merged with them, locking, commit and rollback.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
@@ -20,65 +20,71 @@ use crate::txn::pessimistic;
 use crate::txn::reads::{ReadCheck, Reads};
 use crate::txn::{KeyRange, ReadView, ScanOptions, Scanner, Snapshot, TxnCore};
 
-/// When conflicts are found.
+/// The concurrency control mode, which determines when conflicts are detected.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum TxnMode {
-    /// At commit; [`Transaction::lock_keys`] adds keys to what is checked then.
+    /// Conflicts are detected at commit. [`Transaction::lock_keys`] adds keys to that check.
     #[default]
     Optimistic,
-    /// When a key is locked, by [`Transaction::lock_keys`], before it is written.
+    /// Conflicts are detected when [`Transaction::lock_keys`] locks a key, before it is written.
     Pessimistic,
 }
 
-/// How to begin a transaction.
+/// Options for beginning a transaction.
 #[derive(Clone, Debug, Default)]
 pub struct TxnOptions {
     /// Optimistic or pessimistic.
     pub mode: TxnMode,
-    /// Begin at this timestamp instead of a fresh one.
+    /// Start timestamp to use instead of allocating one.
     pub start_ts: Option<Timestamp>,
-    /// Ask for the timestamp only when it is first needed.
+    /// Whether to allocate the start timestamp only when it is first needed.
     pub lazy: bool,
-    /// The transaction is one statement: its commit need not be ordered after commits that ended while it ran, which
-    /// saves a timestamp.
+    /// Whether the transaction is an autocommit statement. Its commit need not be ordered after commits that
+    /// finished while it ran, which saves a TSO request.
     pub autocommit: bool,
-    /// Which peers serve its reads; never those of locked keys.
+    /// The replicas that serve its reads. Locking reads always go to the leader.
     pub read_from: ReadFrom,
-    /// Commits only if nobody has changed by then what it has read ([`Error::ReadsChanged`]).
+    /// Whether the commit fails with [`Error::ReadsChanged`] if anything that the transaction read has
+    /// changed.
     pub serializable: bool,
-    /// How long its commit waits for others' locks, where it has not taken them before; `None`: as long as it asks the stores.
+    /// Maximum time for which the commit waits for locks on keys that it has not locked itself. `None` means
+    /// the write backoff budget.
     pub lock_wait_ms: Option<u64>,
-    /// Commits also when the stores' disks are nearly full: for small writes that the cluster cannot do without, or that free room.
+    /// Whether to commit even if the stores' disks are almost full. Meant for small essential writes and for
+    /// writes that free space.
     pub even_on_full_disk: bool,
 }
 
-/// How long to wait for another transaction's lock.
+/// Policy for waiting on another transaction's lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LockWait {
-    /// Fail at once with `LockNoWait`.
+    /// Fail immediately with `LockNoWait`.
     NoWait,
-    /// Fail with `LockWaitTimeout` after so many milliseconds.
+    /// Fail with `LockWaitTimeout` after this many milliseconds.
     TimeoutMs(u64),
-    /// Leave out what others have locked; [`LockedValue::skipped`] tells which keys that were. Optimistic transactions skip nothing.
+    /// Skip keys locked by others, and mark them with [`LockedValue::skipped`]. Optimistic transactions skip
+    /// nothing.
     SkipLocked,
 }
 
-/// How to lock keys.
+/// Options for locking keys.
 #[derive(Clone, Copy, Debug)]
 pub struct LockOptions {
-    /// How long to wait.
+    /// The lock wait policy.
     pub wait: LockWait,
-    /// Give back the keys' current values.
+    /// Whether to return the keys' current values.
     pub return_values: bool,
-    /// Give back whether the keys exist (implied by `return_values`).
+    /// Whether to return if the keys exist. Implied by `return_values`.
     pub check_existence: bool,
-    /// When a key was committed after `for_update_ts`: refresh `for_update_ts` and lock again, so that the answer
-    /// is current; otherwise fail with `WriteConflict` so that the caller runs its statement again.
+    /// What to do if a key was committed after `for_update_ts`. If set, `for_update_ts` is refreshed and the
+    /// lock retried, so that the result is current. Otherwise the call fails with `WriteConflict`, and the
+    /// caller retries its statement.
     pub refresh_on_conflict: bool,
-    /// Others may share the lock: they keep the key from changing as well. Whoever wants it for itself waits for all of them; a holder
-    /// may do so by locking it again.
+    /// Whether to take a shared lock. An exclusive request waits for all other holders, and a holder can
+    /// upgrade by locking the key again.
     pub shared: bool,
-    /// A lone key that does not exist is not locked; only with `return_values`, and not by optimistic transactions.
+    /// Whether to leave a key unlocked if it does not exist. Applies only to single-key requests with
+    /// `return_values` in pessimistic transactions.
     pub only_existing: bool,
 }
 
@@ -95,20 +101,22 @@ impl Default for LockOptions {
     }
 }
 
-/// A locked key's state; own writes come first, then what is committed.
+/// State of a locked key. The transaction's buffered write takes precedence over the committed value.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LockedValue {
-    /// Whether the key exists; only with `return_values` or `check_existence`.
+    /// Whether the key exists. Set only with `return_values` or `check_existence`.
     pub exists: bool,
-    /// Its value; only with `return_values`.
+    /// The key's value. Set only with `return_values`.
     pub value: Option<Bytes>,
-    /// The `for_update_ts` at which the key was locked: nobody else has committed it since. What was read before may be older.
+    /// The `for_update_ts` at which the key was locked. No other transaction has committed it since, but
+    /// earlier reads may be stale.
     pub locked_at: Timestamp,
-    /// Another transaction has the key locked, and this one does not; only with [`LockWait::SkipLocked`].
+    /// Whether the key was skipped because another transaction has locked it. Set only with
+    /// [`LockWait::SkipLocked`].
     pub skipped: bool,
 }
 
-/// A point to which writes can be undone. Later savepoints vanish when an earlier one is rolled back to.
+/// A point to which writes can be rolled back. Rolling back to it invalidates all later savepoints.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Savepoint(usize);
 
@@ -126,26 +134,26 @@ struct Inner {
     start_ts: OnceCell<Timestamp>,
     begun: Instant,
     state: Mutex<State>,
-    /// From the start timestamp on until the end.
+    /// Protects the start timestamp from GC until the transaction ends.
     open: Mutex<Option<OpenGuard>>,
 }
 
-/// A key that this transaction locked.
+/// A key that this transaction has locked.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LockedKey {
-    /// Whether it exists in the store; cannot change while it is locked.
+    /// Whether the key exists in the store, which cannot change while it is locked.
     pub exists: Option<bool>,
-    /// Its stored value, once it was asked for (`exists` tells whether there is one).
+    /// The stored value, if it was requested and the key exists.
     pub value: Option<Bytes>,
-    /// Whether `value` was asked for.
+    /// Whether `value` was requested.
     pub value_known: bool,
-    /// Whether the answer of the store was lost, so that the lock may be missing.
+    /// Whether the store's response was lost, so that the lock may not exist.
     pub uncertain: bool,
     /// The `for_update_ts` of the lock.
     pub locked_at: Timestamp,
-    /// Whether others may share the lock.
+    /// Whether the lock is shared.
     pub shared: bool,
-    /// The try of a statement that locked it, and the last one that asked for it.
+    /// The statement attempt that acquired the lock, and the last attempt that requested it.
     pub tries: (u64, u64),
 }
 
@@ -156,13 +164,13 @@ pub(crate) struct State {
     pub primary: Option<Bytes>,
     pub for_update_ts: Timestamp,
     pub heartbeat: Option<AbortHandle>,
-    /// Numbers the tries of all statements.
+    /// Counter of statement attempts, across all statements.
     pub try_number: u64,
-    /// The first try of the running statement.
+    /// The first attempt of the current statement.
     first_try: u64,
-    /// The next statement is the same again.
+    /// Whether the next statement is a retry of the current one.
     tries_again: bool,
-    /// What was read, if that is checked at the end.
+    /// Read sets to validate at commit, in serializable transactions.
     reads: Vec<Reads>,
     ended: bool,
 }
@@ -192,23 +200,27 @@ impl Transaction {
         f(&mut self.inner.state.lock())
     }
 
-    /// When the transaction began, by the local clock.
+    /// Returns the local time at which the transaction began.
     pub(crate) fn begun(&self) -> Instant {
         self.inner.begun
     }
 
-    /// Milliseconds since then.
+    /// Returns the milliseconds since the transaction began.
     pub(crate) fn elapsed_ms(&self) -> u64 {
         self.inner.begun.elapsed().as_millis() as u64
     }
 
-    /// Optimistic or pessimistic.
+    /// Returns the concurrency control mode.
     #[must_use]
     pub fn mode(&self) -> TxnMode {
         self.inner.options.mode
     }
 
-    /// The start timestamp, asking for it if the transaction is lazy.
+    /// Returns the start timestamp, allocating it first if the transaction is lazy.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Error::Pd` if the timestamp cannot be allocated.
     pub async fn start_ts(&self) -> Result<Timestamp> {
         let ask = || async {
             let ts = self.inner.core.cluster.timestamp().await?;
@@ -218,14 +230,14 @@ impl Transaction {
         self.inner.start_ts.get_or_try_init(ask).await.copied()
     }
 
-    /// The start timestamp if there is one yet.
+    /// Returns the start timestamp if it has been allocated.
     #[must_use]
     pub fn start_ts_now(&self) -> Option<Timestamp> {
         self.inner.start_ts.get().copied()
     }
 
-    /// Reads at `ts` merged with own writes. Statements at READ COMMITTED and current reads pass a fresh timestamp,
-    /// others [`Transaction::start_ts`].
+    /// Returns a view at `ts`, merged with the buffered writes. READ COMMITTED statements and current reads
+    /// pass a fresh timestamp; others pass [`Transaction::start_ts`].
     #[must_use]
     pub fn view(&self, ts: Timestamp) -> ReadView {
         let reads = self.inner.options.serializable.then(|| self.with_state(|state| state.reads_at(ts)));
@@ -233,22 +245,34 @@ impl Transaction {
         ReadView::new(snapshot.read_from(self.inner.options.read_from), self.clone())
     }
 
-    /// The value of `key` at the start timestamp, own writes first.
+    /// Returns the value of `key` at the start timestamp, or its buffered write.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the start timestamp cannot be allocated or the snapshot read fails.
     pub async fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
         self.view(self.start_ts().await?).get(key).await
     }
 
-    /// The values of those `keys` that exist at the start timestamp, own writes first.
+    /// Returns the values of those `keys` that exist at the start timestamp, merged with the buffered writes.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the start timestamp cannot be allocated or the snapshot read fails.
     pub async fn batch_get(&self, keys: Vec<Bytes>) -> Result<HashMap<Bytes, Bytes>> {
         self.view(self.start_ts().await?).batch_get(keys).await
     }
 
-    /// The pairs of a range at the start timestamp, merged with own writes.
+    /// Returns a scanner over a range at the start timestamp, merged with the buffered writes.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Error::Pd` if the start timestamp cannot be allocated.
     pub async fn scan(&self, range: KeyRange, options: ScanOptions) -> Result<Scanner> {
         Ok(self.view(self.start_ts().await?).scan(range, options))
     }
 
-    /// Own write of `key`: `Some(None)` is a deletion, `None` is no write.
+    /// Returns the buffered write of `key`: `Some(None)` for a delete, and `None` if it was not written.
     #[must_use]
     pub fn own_write(&self, key: &[u8]) -> Option<Option<Bytes>> {
         self.inner.state.lock().buffer.get(key)
@@ -259,6 +283,10 @@ impl Transaction {
     }
 
     /// Writes a value.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Error::TransactionEnded` after commit or rollback.
     pub fn put(&self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Result<()> {
         let mut state = self.inner.state.lock();
         state.check_running()?;
@@ -266,8 +294,13 @@ impl Transaction {
         Ok(())
     }
 
-    /// Writes a value under a key that must not exist; checked at commit unless the key is locked and known absent.
-    /// Fails at once with `AlreadyExists` if the key is known to exist: written by this transaction itself, or locked.
+    /// Inserts a key that must not exist. This is checked at commit, unless the key is locked and known to be
+    /// absent.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Error::AlreadyExists` if a buffered write or a lock shows that the key exists, and
+    /// `Error::TransactionEnded` after commit or rollback.
     pub fn insert(&self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Result<()> {
         let key = key.into();
         let mut state = self.inner.state.lock();
@@ -284,6 +317,10 @@ impl Transaction {
     }
 
     /// Deletes a key.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Error::TransactionEnded` after commit or rollback.
     pub fn delete(&self, key: impl Into<Bytes>) -> Result<()> {
         let mut state = self.inner.state.lock();
         state.check_running()?;
@@ -291,8 +328,14 @@ impl Transaction {
         Ok(())
     }
 
-    /// Locks keys. Pessimistic: now, answering one [`LockedValue`] per key (all absent unless asked for). Optimistic:
-    /// the keys join the conflict check at commit; asked-for values are read at the start timestamp.
+    /// Locks keys and returns one [`LockedValue`] per key, with values only if requested. A pessimistic
+    /// transaction locks them immediately. An optimistic one adds them to the conflict check at commit and
+    /// reads requested values at the start timestamp.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `LockNoWait`, `LockWaitTimeout`, `Deadlock` or `WriteConflict`, if a region stays
+    /// unavailable, or if the transaction has ended.
     pub async fn lock_keys(&self, keys: Vec<Bytes>, options: LockOptions) -> Result<Vec<LockedValue>> {
         self.inner.state.lock().check_running()?;
         let core = &self.inner.core;
@@ -344,14 +387,19 @@ impl Transaction {
         Ok(())
     }
 
-    /// The timestamp of current reads and pessimistic locks; never below the start timestamp.
+    /// Returns the timestamp for current reads and pessimistic locks, which is never below the start
+    /// timestamp.
     #[must_use]
     pub fn for_update_ts(&self) -> Timestamp {
         let started = self.start_ts_now().unwrap_or_default();
         self.inner.state.lock().for_update_ts.max(started)
     }
 
-    /// Moves `for_update_ts` to now, at the start of a statement that reads current data.
+    /// Advances `for_update_ts` to a fresh timestamp, at the start of a statement that reads current data.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Error::Pd` if the timestamp cannot be allocated.
     pub async fn refresh_for_update_ts(&self) -> Result<Timestamp> {
         if self.start_ts_now().is_none() {
             return self.start_ts().await;
@@ -362,20 +410,20 @@ impl Transaction {
         Ok(state.for_update_ts)
     }
 
-    /// Marks this point.
+    /// Creates a savepoint.
     #[must_use]
     pub fn savepoint(&self) -> Savepoint {
         Savepoint(self.inner.state.lock().buffer.savepoint())
     }
 
-    /// Marks this point as the beginning of a statement, whose views may leave its own writes out
-    /// ([`ReadView::before_statement`]).
+    /// Marks the start of a statement and returns a savepoint for it. Views can exclude the statement's own
+    /// writes with `ReadView::before_statement`.
     pub fn begin_statement(&self) -> Savepoint {
         let mut state = self.inner.state.lock();
         state.buffer.begin_statement();
         state.try_number += 1;
         if std::mem::take(&mut state.tries_again) {
-            // Nobody has seen what the earlier tries read.
+            // The reads of earlier attempts were never exposed, so they need no validation.
             let first_try = state.first_try;
             state.reads.retain(|reads| reads.try_number() < first_try);
         } else {
@@ -384,18 +432,23 @@ impl Transaction {
         Savepoint(state.buffer.savepoint())
     }
 
-    /// Undoes the writes after the savepoint, which stays valid. Locks stay.
+    /// Undoes the writes made after the savepoint, which stays valid. Locks are retained.
     pub fn rollback_to(&self, savepoint: Savepoint) {
         self.inner.state.lock().buffer.rollback_to(savepoint.0);
     }
 
-    /// Undoes the running statement, which is the next one again. Locks stay.
+    /// Undoes the current statement so that it can be retried. Locks are retained.
     pub fn try_again(&self, savepoint: Savepoint) {
         self.rollback_to(savepoint);
         self.inner.state.lock().tries_again = true;
     }
 
-    /// Releases what earlier tries of the running statement have locked and its last one did not ask for.
+    /// Releases the locks that earlier attempts of the current statement acquired but its last attempt did
+    /// not request.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a region stays unavailable or a store rejects the release.
     pub async fn release_unwanted(&self) -> Result<()> {
         let unwanted: Vec<Bytes> = self.with_state(|state| {
             let (first, last) = (state.first_try, state.try_number);
@@ -425,7 +478,12 @@ impl Transaction {
         }
     }
 
-    /// Gives up the locks of keys that were not written. The one that was locked first stays until the end: the others refer to it.
+    /// Releases the locks on those `keys` that were not written. The primary lock is held until the end,
+    /// because the other locks refer to it.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a region stays unavailable or a store rejects the release.
     pub async fn unlock_keys(&self, mut keys: Vec<Bytes>) -> Result<()> {
         self.with_state(|state| {
             let is_shared = |key: &Bytes| self.inner.core.private_of(key).is_none();
@@ -440,50 +498,59 @@ impl Transaction {
         }
     }
 
-    /// Undoes all writes. Locks stay.
+    /// Undoes all writes. Locks are retained.
     pub fn undo_writes(&self) {
         self.rollback_to(Savepoint(0));
     }
 
-    /// Whether anything was written.
+    /// Returns whether anything was written.
     #[must_use]
     pub fn is_dirty(&self) -> bool {
         !self.inner.state.lock().buffer.is_empty()
     }
 
-    /// Whether a commit has nothing to do: nothing was written or locked.
+    /// Returns whether nothing was written or locked.
     #[must_use]
     pub fn is_read_only(&self) -> bool {
         let state = self.inner.state.lock();
         state.buffer.is_empty() && state.locked.is_empty()
     }
 
-    /// Whether the transaction was committed or rolled back.
+    /// Returns whether the transaction was committed or rolled back.
     #[must_use]
     pub fn is_ended(&self) -> bool {
         self.inner.state.lock().ended
     }
 
-    /// Bytes of keys and values written.
+    /// Returns the total size of the written keys and values.
     #[must_use]
     pub fn size_bytes(&self) -> usize {
         self.inner.state.lock().buffer.size_bytes()
     }
 
-    /// What the writes take of this process's memory, about.
+    /// Returns the approximate memory usage of the buffered writes.
     #[must_use]
     pub fn memory_bytes(&self) -> usize {
         self.inner.state.lock().buffer.memory_bytes()
     }
 
-    /// Commits; answers the commit timestamp, `None` if there was nothing to commit. After an error other than
-    /// `ResultUndetermined` nothing was committed. The transaction is over in any case. Not cancel-safe: a dropped
-    /// commit has an unknown result.
+    /// Commits the transaction and returns the commit timestamp, or `None` if there was nothing to commit.
+    /// The transaction ends in either case. Not cancel-safe: a dropped commit has an unknown result.
+    ///
+    /// # Errors
+    ///
+    /// Fails on conflicts, duplicate keys or unavailable regions. Nothing was committed unless the error is
+    /// `Error::ResultUndetermined`.
     pub async fn commit(&self) -> Result<Option<Timestamp>> {
         self.commit_through(None).await
     }
 
-    /// The same, if a gate lets the transaction pass; `CommitRefused` if it does not.
+    /// Commits like [`Transaction::commit`], provided that `gate` allows the commit timestamp.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Error::CommitTsRejected` if the gate rejects the timestamp, in addition to the errors of
+    /// [`Transaction::commit`].
     pub async fn commit_through(&self, gate: Option<Arc<dyn CommitGate>>) -> Result<Option<Timestamp>> {
         let mut state = self.end()?;
         state.buffer.forget_undo();
@@ -513,7 +580,7 @@ impl Transaction {
                 Some(reads) => reads.run_at_last_read().await,
                 None => Ok(()),
             };
-            // Nothing was written: locks only have to go.
+            // Nothing was written, so only the locks need to be released.
             if self.mode() == TxnMode::Pessimistic {
                 let keys = state.locked.into_keys().collect();
                 pessimistic::release(&self.inner.core, start_ts, keys).await?;
@@ -522,13 +589,17 @@ impl Transaction {
         }
         let result = Committer::new(self, start_ts, &state, reads, gate).run().await;
         if matches!(result, Err(Error::AlreadyExists { .. })) {
-            // Who names the duplicate asks what was to be written.
+            // Restore the buffer, because the caller reads it to describe the duplicate key.
             self.inner.state.lock().buffer = state.buffer;
         }
         result.map(Some)
     }
 
-    /// Gives everything up and releases the locks. Rolling back what has ended is no error.
+    /// Discards all writes and releases the locks. Does nothing if the transaction has already ended.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the pessimistic locks cannot be released; they then expire.
     pub async fn rollback(&self) -> Result<()> {
         let Ok(state) = self.end() else { return Ok(()) };
         self.inner.open.lock().take();
@@ -541,7 +612,7 @@ impl Transaction {
         }
     }
 
-    /// Takes the state out: the transaction accepts nothing more.
+    /// Ends the transaction and takes its state.
     fn end(&self) -> Result<State> {
         self.inner.end()
     }
@@ -581,7 +652,7 @@ impl Drop for Inner {
 }
 
 impl State {
-    /// Where the running statement notes what it reads at a timestamp.
+    /// Creates the read set for the current statement's reads at `ts`.
     fn reads_at(&mut self, ts: Timestamp) -> Reads {
         let reads = Reads::new(self.try_number, ts);
         self.reads.push(reads.clone());
@@ -606,7 +677,8 @@ impl State {
         }
     }
 
-    /// Whether a key that is locked now, perhaps again, is shared: a lock of its own is never given up for that.
+    /// Returns whether a key being locked, possibly again, ends up with a shared lock. An exclusive lock is
+    /// never downgraded.
     pub fn shares(&self, key: &Bytes, wants_shared: bool) -> bool {
         wants_shared && self.locked.get(key).is_none_or(|known| known.shared || known.uncertain)
     }

@@ -1,4 +1,4 @@
-//! What a statement reads through: a snapshot, with a transaction's own writes over it if there is one.
+//! The read view of a statement: a snapshot, optionally overlaid with a transaction's buffered writes.
 
 use std::collections::HashMap;
 
@@ -10,12 +10,12 @@ use crate::read_from::ReadFrom;
 use crate::txn::membuffer::MemBuffer;
 use crate::txn::{Computation, Computing, KeyRange, ScanOptions, Scanner, Snapshot, Transaction};
 
-/// Reads of one statement. Cheap to clone. Made from a [`Snapshot`] (no transaction) or by [`Transaction::view`].
+/// The read view of one statement, created from a [`Snapshot`] or by [`Transaction::view`]. Cheap to clone.
 #[derive(Clone)]
 pub struct ReadView {
     snapshot: Snapshot,
     own: Option<Transaction>,
-    /// Own writes of the running statement are not seen.
+    /// Whether the current statement's own writes are hidden.
     before_statement: bool,
 }
 
@@ -30,31 +30,36 @@ impl ReadView {
         ReadView { snapshot, own: Some(own), before_statement: false }
     }
 
-    /// The same without what the transaction has written since [`Transaction::begin_statement`].
+    /// Returns a view that hides the writes made since [`Transaction::begin_statement`].
     #[must_use]
     pub fn before_statement(self) -> Self {
         ReadView { before_statement: true, ..self }
     }
 
-    /// The timestamp of the snapshot below.
+    /// Returns the timestamp of the underlying snapshot.
     #[must_use]
     pub fn ts(&self) -> Timestamp {
         self.snapshot.ts()
     }
 
-    /// The same, read from these peers.
+    /// Returns a view that reads from the given replicas.
     #[must_use]
     pub fn read_from(self, from: ReadFrom) -> Self {
         ReadView { snapshot: self.snapshot.read_from(from), ..self }
     }
 
-    /// As [`Snapshot::try_get`], own writes first.
+    /// Like [`Snapshot::try_get`], but buffered writes take precedence.
     #[must_use]
     pub fn try_get(&self, key: &[u8]) -> Option<Option<Bytes>> {
         self.own_write(key).or_else(|| self.snapshot.try_get(key))
     }
 
-    /// The value of `key`, own writes first.
+    /// Returns the value of `key`. A buffered write takes precedence.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a region stays unavailable, a lock blocks the read for too long or the snapshot is below the
+    /// GC safe point.
     pub async fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
         match self.own_write(key) {
             Some(value) => Ok(value),
@@ -62,14 +67,24 @@ impl ReadView {
         }
     }
 
-    /// The values of those `keys` that exist, own writes first.
+    /// Returns the values of those `keys` that exist. Buffered writes take precedence.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a region stays unavailable, a lock blocks the read for too long or the snapshot is below the
+    /// GC safe point.
     pub async fn batch_get(&self, keys: Vec<Bytes>) -> Result<HashMap<Bytes, Bytes>> {
         let (mut found, left) = self.batch_get_page(keys).await?;
         found.extend(self.snapshot.batch_get(left).await?);
         Ok(found)
     }
 
-    /// As [`Snapshot::batch_get_page`], own writes first.
+    /// Like [`Snapshot::batch_get_page`], but buffered writes take precedence.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a region stays unavailable, a lock blocks the read for too long or the snapshot is below the
+    /// GC safe point.
     pub async fn batch_get_page(&self, mut keys: Vec<Bytes>) -> Result<(HashMap<Bytes, Bytes>, Vec<Bytes>)> {
         let mut own = Vec::new();
         if let Some(txn) = self.own.as_ref().filter(|t| t.is_dirty()) {
@@ -86,7 +101,8 @@ impl ReadView {
         Ok((found, left))
     }
 
-    /// The pairs of a range, merged with own writes **as they are now**: writes made while the scan runs are not seen.
+    /// Returns a scanner over a range, merged with the writes buffered **at this moment**. Writes made during
+    /// the scan are not visible.
     #[must_use]
     pub fn scan(&self, range: KeyRange, options: ScanOptions) -> Scanner {
         let writes = |buffer: &MemBuffer| match self.before_statement {
@@ -97,7 +113,7 @@ impl ReadView {
         Scanner::new(self.snapshot.clone(), range, options, own)
     }
 
-    /// Whether the stores do not know all that is in the ranges: its own transaction has written there, or they are private.
+    /// Returns whether the ranges contain data that the stores do not have: buffered writes or private keys.
     #[must_use]
     pub fn is_known_here_only(&self, ranges: &[KeyRange]) -> bool {
         if ranges.iter().any(|range| self.snapshot.core().private_of(&range.start).is_some()) {
@@ -110,7 +126,8 @@ impl ReadView {
         self.own.as_ref().is_some_and(|txn| txn.with_buffer(writes))
     }
 
-    /// Runs a plan over ranges (in key order, not overlapping) in the stores. Own writes are **not** seen there.
+    /// Runs a coprocessor plan in the stores over sorted, non-overlapping ranges. Buffered writes are **not**
+    /// visible to it.
     #[must_use]
     pub fn compute(&self, ranges: Vec<KeyRange>, job: Computation) -> Computing {
         Computing::new(self.snapshot.clone(), ranges, job)

@@ -1,4 +1,4 @@
-//! Kept columns against plain scans, whatever is written in between.
+//! Randomized tests that compare cached scans with uncached ones under interleaved writes.
 
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -12,7 +12,7 @@ use crate::mvcc::key::Key;
 
 const ROWS: i64 = 6_000;
 
-/// All pages of a scan and what they cost, or the transaction whose lock is in the way.
+/// Returns all rows of a scan and its statistics, or the start timestamp of a blocking lock.
 async fn scan(
     store: &Store,
     mut request: coprocessor::Request,
@@ -37,7 +37,7 @@ async fn scan(
     }
 }
 
-/// A transaction whose locks are there.
+/// A prewritten transaction that has not finished.
 struct Open {
     start_ts: u64,
     commit_ts: Option<u64>,
@@ -51,7 +51,7 @@ struct History {
     now: u64,
     safe_point: u64,
     open: Vec<Open>,
-    /// Behind the last row.
+    /// The handle after the last row.
     next: i64,
 }
 
@@ -68,7 +68,7 @@ impl History {
         self.now
     }
 
-    /// Rows that no open transaction has, `step` apart.
+    /// Generates writes to rows `step` apart that no open transaction has locked.
     fn rows(&mut self, count: i64, step: i64) -> Vec<(i64, Bytes)> {
         let first = self.rng.random_range(1..self.next);
         let value = self.rng.random_range(0..20);
@@ -116,7 +116,7 @@ impl History {
                 }
             }
             14 => {
-                // Its commit comes later than those of others with later timestamps.
+                // Fix its commit timestamp now, so that it commits after transactions with later timestamps.
                 let now = self.tick();
                 if let Some(open) = self.open.iter_mut().find(|open| open.commit_ts.is_none()) {
                     open.commit_ts = Some(now);
@@ -126,7 +126,7 @@ impl History {
                 let at = self.rng.random_range(0..self.open.len());
                 self.end(at).await;
             }
-            // It would end a planted fault.
+            // Skip this when untracked writes are being injected, because it would reset that flag.
             21 if !self.store.kv.unnoted.load(Ordering::Relaxed) => {
                 let rows = self.rows(3, 500);
                 self.store.kv.change_elsewhere(true);
@@ -152,7 +152,7 @@ impl History {
         }
     }
 
-    /// Commits or rolls back.
+    /// Commits or rolls back an open transaction.
     async fn end(&mut self, at: usize) {
         let open = self.open.swap_remove(at);
         if self.rng.random_bool(0.2) {
@@ -179,7 +179,7 @@ impl History {
         while self.store.txns.collect_garbage(&Context::default(), &keys, safe_point).await.unwrap() {}
     }
 
-    /// A scan of some columns of some rows, at some time.
+    /// Generates a scan with random columns, ranges and timestamp.
     fn asked(&mut self) -> coprocessor::Request {
         let old = self.rng.random_range(self.safe_point..=self.now);
         let ts = if self.rng.random_bool(0.3) { old } else { self.tick() };
@@ -198,7 +198,7 @@ impl History {
         let scan = Arc::new(ScanSpec { source: ScanSource::Rows, columns });
         let mut asked = request_of(scan, steps, false, ts);
         if self.rng.random_bool(0.8) {
-            // As those do who have asked these transactions: they will commit later.
+            // Act like a client that has checked these transactions and knows that they will commit later.
             let undecided = self.open.iter().filter(|open| open.commit_ts.is_none());
             let resolved_locks = undecided.map(|open| open.start_ts).collect();
             asked.context = Some(Context { resolved_locks, ..Context::default() });
@@ -208,7 +208,7 @@ impl History {
             let end = self.rng.random_range(start..=ROWS);
             asked.ranges = vec![coprocessor::KeyRange { start: key(start), end: key(end) }];
         } else if self.rng.random_bool(0.2) {
-            // Rows are looked up.
+            // A lookup of many short ranges.
             let (step, len) = (self.rng.random_range(5..400), self.rng.random_range(1..5));
             let range = |start| coprocessor::KeyRange { start: key(start), end: key(start + len) };
             asked.ranges = (1..self.next).step_by(step).map(range).collect();
@@ -216,8 +216,8 @@ impl History {
         asked
     }
 
-    /// Compares scans with plain ones. Answers in how many kept columns were used, and in how many the changed rows alone were read;
-    /// or the first that was wrong.
+    /// Compares cached scans with uncached ones. Returns how many scans used the cache and how many reread
+    /// only changed rows, or the first round that differed.
     async fn run(mut self, rounds: usize) -> Result<(usize, usize), usize> {
         let (mut kept, mut patched) = (0, 0);
         for round in 0..rounds {
@@ -291,8 +291,8 @@ async fn blocks_without_a_passing_row_are_skipped() {
     assert!(cost.skipped_keys >= 4096, "{cost:?}");
 }
 
-/// Uses answers again as a client does, and compares them with plain scans: how often, or `None` if one was wrong.
-/// `careless`: also for snapshots that are older than the answer's.
+/// Reuses cached responses as a client does and compares them with uncached scans. Returns the number of
+/// hits, or `None` if one was wrong. With `ignore_ts`, responses are also reused for older snapshots.
 async fn answers_used_again(careless: bool) -> Option<usize> {
     let mut history = History::new(5).await;
     let (mut kept, mut used): (Option<(u64, coprocessor::Response)>, usize) = (None, 0);

@@ -1,15 +1,18 @@
-//! The newest versions of keys that are read again and again, in memory: what pages of a buffer pool are to a B-tree.
+//! Version cache: holds the newest versions of frequently read keys in memory, much like a B-tree's buffer
+//! pool.
 //!
-//! A read that finds what it needs here opens no cursors over versions, locks and the levels of the storage engine. The keys of a region
-//! stand in order, and each entry says whether anything can be between it and the one before (`joined`), so that ranges are answered,
-//! too (as in ScyllaDB's row cache). Pieces of the key space are read in as a whole ([`VersionCache::fill`]), where reads have missed.
+//! A cache hit opens no cursors over versions, locks or LSM levels. The keys of a region are ordered, and
+//! each entry records whether any key can lie between it and its predecessor (`continuous`), so range reads
+//! are served too, as in ScyllaDB's row cache. After a miss, a whole chunk of the key space is loaded
+//! ([`VersionCache::fill`]).
 //!
-//! Invariant: what an entry says is what the engine holds. The region's apply thread tells of each change twice: before anybody
-//! can see it in the engine (its key is `busy` from then on: reads go to the engine), and when everybody does (the entry takes the new
-//! version). Changes that come while a piece is read in are remembered, and their keys are not known afterwards.
+//! Invariant: every entry matches the engine. The region's apply thread reports each change twice: before it
+//! is visible in the engine (the key has a pending change, so reads go to the engine), and after it is
+//! visible (the entry is updated). Keys that change during a fill are recorded and marked unknown afterwards.
 //!
-//! A read is answered if the newest version is old enough for it and no lock is there. That says all there is to say at its timestamp:
-//! whoever commits below it later would have a lock by now, here or among the writes in flight, which a read looks at before.
+//! A read is served if the newest version is at or below its timestamp and the key is not locked. This is
+//! sufficient: any transaction that later commits below that timestamp already holds a lock, either here or
+//! among the in-flight writes, which the read checks first.
 
 mod piece;
 
@@ -35,23 +38,23 @@ use super::write::{Write, WriteRef, WriteType};
 use crate::engine::Cf;
 use crate::raftstore::{RecordWatch, RegionSnapshot};
 
-/// A piece that is read in has so many bytes.
+/// Maximum number of bytes loaded by one fill.
 const FILL_BYTES_MAX: usize = 512 << 10;
-/// What an entry takes beside its key and value.
+/// Memory overhead of an entry, excluding its key and value.
 const ENTRY_BYTES: usize = 160;
-/// New keys of one batch that are taken in.
+/// Maximum number of new keys admitted from one write batch.
 const NEW_KEYS_MAX: usize = if cfg!(test) { 2 } else { 256 };
-/// A region is worth it after so many reads.
+/// Number of misses in a region before its cache is filled.
 const READS_BEFORE: u32 = if cfg!(test) { 1 } else { 32 };
-/// Regions that nobody has read for so long make room for others.
+/// Regions that have not been read for this long may be evicted.
 const IDLE: Duration = Duration::from_secs(60);
 
-/// A key in PD form. Those of rows with a number as primary key need no allocation.
+/// An encoded key. Row keys with an integer handle fit inline.
 type CacheKey = SmallVec<[u8; 32]>;
 
 #[derive(Debug, Default)]
 enum Known {
-    /// Whatever the engine says.
+    /// Not cached; the engine must be read.
     #[default]
     Nothing,
     /// The key has no value.
@@ -60,28 +63,28 @@ enum Known {
         raw: Bytes,
         value: Bytes,
     },
-    /// A value that is too long to be kept.
+    /// The value is too long to cache.
     Long,
-    /// There is no key: the region ends here.
+    /// Sentinel for the end of the region; not a real key.
     End,
 }
 
 #[derive(Debug, Default)]
 struct Entry {
-    /// Of the version that is known; zero if there is none.
+    /// Commit timestamp of the cached version; zero if there is none.
     commit_ts: Timestamp,
     start_ts: Timestamp,
-    /// Of the newest record that is no version: a lock that committed, or a rollback.
+    /// Timestamp of the newest Lock or Rollback record.
     marked_at: Timestamp,
     known: Known,
-    /// No other key with versions is between the entry before and this one.
+    /// No key with versions lies between the previous entry and this one.
     joined: bool,
     locked: bool,
-    /// Changes that may be visible in the engine and are not in here yet.
+    /// Number of changes that may be visible in the engine but are not yet applied to this entry.
     busy: u32,
 }
 
-/// What a change does to what is known of a key.
+/// The effect of a write on a key's cache entry.
 enum Change {
     Locked(bool),
     Version { commit_ts: Timestamp, start_ts: Timestamp, has_mark: bool, known: Known },
@@ -92,39 +95,40 @@ enum Change {
 #[derive(Default)]
 struct State {
     entries: BTreeMap<CacheKey, Entry>,
-    /// Keys that have no entry have no newer record. Reads below it may need versions that they had.
+    /// Keys without an entry have no record newer than this. Reads below it may need their old versions and
+    /// bypass the cache.
     floor: Timestamp,
-    /// Of entries.
+    /// Total size of the entries.
     bytes: usize,
-    /// Told and not visible yet.
+    /// Changes that were announced but are not yet visible.
     changes: Vec<(CacheKey, Change)>,
-    /// Grows when all that is known is lost.
+    /// Incremented whenever the cache is cleared.
     generation: u64,
     is_filling: bool,
-    /// Keys that changed since the piece is being read in.
+    /// Keys that changed since the current fill began.
     changed: Vec<CacheKey>,
 }
 
-/// Why a read must go to the engine.
+/// The reason why a read must go to the engine.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Miss {
-    /// Nothing is known from this key on.
+    /// Nothing is cached from this key onwards.
     Unknown(Vec<u8>),
-    /// It needs an older version, or a lock is there, or a change is on its way, or a value is too long.
+    /// The read needs an older version, the key is locked or has a pending change, or the value is too long.
     Other,
 }
 
-/// Of one region.
+/// The version cache of one region.
 pub struct VersionCache {
     state: RwLock<State>,
-    /// The version of the region's epoch: nothing in here was read under an earlier one.
+    /// Region epoch version. Nothing in the cache was read under an earlier one.
     version: AtomicU64,
-    /// There may be entries, or a piece is being read in.
+    /// The cache may have entries, or a fill is in progress.
     is_active: AtomicBool,
-    /// A change was told while it was not.
+    /// A change was reported while the cache was inactive.
     skipped: AtomicBool,
     misses: AtomicU32,
-    /// Since the caches began, in seconds.
+    /// Time of the last hit, in seconds since the caches were created.
     used_at: AtomicU32,
     shared: Arc<Shared>,
 }
@@ -148,19 +152,19 @@ impl Default for Shared {
     }
 }
 
-/// All of a store.
+/// The version caches of all regions on a store, with a shared memory quota.
 #[derive(Default)]
 pub struct VersionCaches {
     regions: DashMap<RegionId, Arc<VersionCache>, ahash::RandomState>,
     shared: Arc<Shared>,
 }
 
-/// What a piece was read from, and when.
+/// A fill in progress: its key range and the cache generation in which it began.
 pub struct Filling<'a> {
     cache: &'a VersionCache,
     generation: u64,
     from: Vec<u8>,
-    /// The next key that something is known of.
+    /// The next key that is already cached.
     to: Vec<u8>,
 }
 
@@ -176,24 +180,24 @@ impl Drop for Filling<'_> {
 }
 
 impl VersionCaches {
-    /// Keeps so many bytes at most; nothing at first.
+    /// Sets the memory quota in bytes. The initial quota is zero, which disables caching.
     pub fn set_bytes_max(&self, bytes: usize) {
         self.shared.bytes_max.store(bytes, Ordering::Relaxed);
     }
 
-    /// Bytes that are kept.
+    /// Returns the number of cached bytes.
     #[must_use]
     pub fn used_bytes(&self) -> usize {
         self.shared.bytes.load(Ordering::Relaxed)
     }
 
-    /// Of a region that was read before.
+    /// Returns the cache of a region, if it has one.
     #[must_use]
     pub fn get(&self, region_id: RegionId) -> Option<Arc<VersionCache>> {
         self.regions.get(&region_id).map(|cache| Arc::clone(&cache))
     }
 
-    /// A new one for a region, in place of what there was.
+    /// Creates a cache for a region, replacing any existing one. Returns `None` if caching is disabled.
     pub fn begin(&self, region_id: RegionId) -> Option<Arc<VersionCache>> {
         if self.shared.bytes_max.load(Ordering::Relaxed) == 0 {
             return None;
@@ -203,7 +207,7 @@ impl VersionCaches {
         Some(cache)
     }
 
-    /// Whether there is room for another piece, perhaps after regions that are not read any more have given theirs.
+    /// Returns whether the quota allows another fill, evicting idle regions if necessary.
     #[must_use]
     pub fn has_room(&self) -> bool {
         if self.shared.has_room() {
@@ -219,7 +223,7 @@ impl VersionCaches {
             if now.saturating_sub(cache.used_at.load(Ordering::Relaxed)) >= IDLE.as_secs() as u32 {
                 cache.on_lost();
             }
-            // The region is gone if nobody tells it of changes any more.
+            // If the apply thread no longer holds the cache, the region is gone.
             Arc::strong_count(cache) > 1
         });
         self.shared.has_room()
@@ -252,7 +256,7 @@ impl Entry {
         ENTRY_BYTES + key.len() + value
     }
 
-    /// The pair at a timestamp, if there is one.
+    /// Returns the key-value pair visible at `ts`, if any.
     fn read(&self, key: &[u8], ts: Timestamp) -> std::result::Result<Option<(&Bytes, &Bytes)>, Miss> {
         if self.busy > 0 || self.locked {
             return Err(Miss::Other);
@@ -269,7 +273,7 @@ impl Entry {
     fn take(&mut self, change: Change) {
         self.busy = self.busy.saturating_sub(1);
         if matches!(self.known, Known::Nothing) {
-            // Whether it is locked may not be known either: it has to be read in again.
+            // The lock state may be unknown too, so the key must be reloaded.
             return;
         }
         match change {
@@ -286,19 +290,19 @@ impl Entry {
 }
 
 impl State {
-    /// Nothing would be missed if changes were not told.
+    /// Returns whether change notifications can safely be skipped.
     fn is_unused(&self) -> bool {
         self.entries.is_empty() && self.changes.is_empty() && !self.is_filling
     }
 
-    /// Forgets what is known, not what is told and will be visible; answers how many bytes that had.
+    /// Removes all entries but keeps the pending changes. Returns the entries and their size in bytes.
     fn forget(&mut self) -> (BTreeMap<CacheKey, Entry>, usize) {
         self.generation += 1;
         self.floor = Timestamp::ZERO;
         (std::mem::take(&mut self.entries), std::mem::take(&mut self.bytes))
     }
 
-    /// Whether nothing but what entries say is between the entries around a key that has none itself.
+    /// Returns whether `key`, which has no entry, lies in a gap that is known to be empty.
     fn is_gap_known(&self, key: &[u8]) -> bool {
         let mut after = self.entries.range::<[u8], _>((Excluded(key), Unbounded));
         after.next().is_some_and(|(_, entry)| entry.joined)
@@ -318,8 +322,9 @@ impl VersionCache {
         }
     }
 
-    /// Before it serves a request that was checked against the region's epoch. A merge is applied before the larger range is published:
-    /// what was read in between says that the region ends where it goes on now.
+    /// Clears the cache if the request has a newer region epoch. Must be called before serving a request
+    /// whose epoch was validated. A merge is applied before the larger range is published, so a fill in
+    /// between records a region end that is no longer correct.
     pub fn enter(&self, ctx: &Context) {
         let version = ctx.region_epoch.unwrap_or_default().version;
         if self.version.load(Ordering::Acquire) < version {
@@ -329,7 +334,7 @@ impl VersionCache {
         }
     }
 
-    /// Counts a read that has missed, and says whether it is worth to read a piece in.
+    /// Counts a miss and returns whether the region has missed often enough to fill the cache.
     pub fn is_worth_it(&self) -> bool {
         self.misses.fetch_add(1, Ordering::Relaxed) >= READS_BEFORE
     }
@@ -341,7 +346,11 @@ impl VersionCache {
         }
     }
 
-    /// The version of a key (in PD form) at a timestamp.
+    /// Returns the version of an encoded key at `ts`.
+    ///
+    /// # Errors
+    ///
+    /// Returns a `CacheMiss` if the read must go to the engine.
     pub fn get(&self, key: &[u8], ts: Timestamp) -> std::result::Result<Option<Version>, Miss> {
         let state = self.state.read();
         if ts < state.floor {
@@ -362,8 +371,8 @@ impl VersionCache {
         Ok(found)
     }
 
-    /// The newest record of a key (in PD form), if it is at or below a timestamp. The outer `None`: the engine must be asked. For who
-    /// keeps others from changing the key.
+    /// Returns the newest write record of an encoded key, if it is at or below `ts`. The outer `None` is a
+    /// cache miss. The caller must hold the key's latch.
     #[must_use]
     pub fn newest_record(&self, key: &[u8], ts: Timestamp) -> Option<Option<(Timestamp, Write)>> {
         let state = self.state.read();
@@ -386,7 +395,7 @@ impl VersionCache {
         is_newest.then_some(Some((entry.commit_ts, write)))
     }
 
-    /// Whether it is known that a key has no stored lock; the same.
+    /// Returns whether the key is known to have no persisted lock. The caller must hold the key's latch.
     #[must_use]
     pub fn is_unlocked(&self, key: &[u8]) -> bool {
         let state = self.state.read();
@@ -396,7 +405,12 @@ impl VersionCache {
         }
     }
 
-    /// Hands the pairs of `[lower, upper)` (PD form) at a timestamp over until `take` wants no more.
+    /// Passes the pairs in `[lower, upper)` (encoded keys) that are visible at `ts` to `visitor` until it
+    /// returns false.
+    ///
+    /// # Errors
+    ///
+    /// Returns a `CacheMiss` on reaching a key or gap that the cache cannot serve.
     pub fn scan(
         &self,
         lower: &[u8],
@@ -408,7 +422,7 @@ impl VersionCache {
         if ts < state.floor {
             return Err(Miss::Other);
         }
-        // Up to where everything is known: the key of the last entry.
+        // The range is fully cached up to this key.
         let mut last: Option<&CacheKey> = None;
         for (key, entry) in state.entries.range::<[u8], _>((Included(lower), Unbounded)) {
             if !entry.joined && (last.is_some() || key[..] != *lower) {
@@ -429,7 +443,8 @@ impl VersionCache {
         Err(Miss::Unknown(last.map_or_else(|| lower.to_vec(), |key| behind(key))))
     }
 
-    /// Begins to read a piece in. The snapshot must be taken after that.
+    /// Starts a fill at `from`, unless one is already in progress. The snapshot must be taken after this
+    /// call.
     #[must_use]
     pub fn fill(&self, from: Vec<u8>) -> Option<Filling<'_>> {
         let mut state = self.state.write();
@@ -496,7 +511,11 @@ impl VersionCache {
 }
 
 impl Filling<'_> {
-    /// Reads the piece from a snapshot.
+    /// Loads the chunk from `snapshot` into the cache.
+    ///
+    /// # Errors
+    ///
+    /// Fails if storage cannot be read or a record is corrupt.
     pub fn read(self, snapshot: &RegionSnapshot) -> Result<()> {
         let piece = Piece::read(snapshot, &self.from, &self.to)?;
         self.cache.put(piece, &self.from, self.generation);
@@ -504,12 +523,12 @@ impl Filling<'_> {
     }
 }
 
-/// The first place behind a key: no key is there.
+/// Returns the immediate successor of an encoded key, which is never a valid key itself.
 fn behind(key: &[u8]) -> Vec<u8> {
     [key, &[0]].concat()
 }
 
-/// What a record that is put or removed means for its key.
+/// Translates a put or delete in the engine into a cache change.
 fn change_of(cf: Cf, key: &[u8], value: Option<&[u8]>) -> Option<(CacheKey, Change)> {
     match (cf, value) {
         (Cf::Lock, value) => Some((key.into(), Change::Locked(value.is_some()))),
@@ -522,7 +541,8 @@ fn change_of(cf: Cf, key: &[u8], value: Option<&[u8]>) -> Option<(CacheKey, Chan
             let write = WriteRef::parse(record).ok()?;
             let known = match (write.write_type, write.short_value) {
                 (WriteType::Put, Some(value)) => {
-                    // As long as it is, not a piece with room for more: it stays.
+                    // Allocate the exact size rather than part of an arena chunk, because the entry is
+                    // long-lived.
                     let mut pair = Vec::with_capacity(key.len() + value.len());
                     PairKey::Encoded(key).raw_into(&mut pair).ok()?;
                     pair.extend_from_slice(value);
@@ -557,7 +577,7 @@ impl RecordWatch for VersionCache {
         let has_entry = state.entries.get_mut(&key).map(|entry| entry.busy += 1).is_some();
         match has_entry || !state.is_gap_known(&key) {
             true => {}
-            // Who writes much does not need it soon.
+            // Keys from large write batches are unlikely to be read soon.
             false if state.changes.len() < NEW_KEYS_MAX && self.shared.has_room() => {
                 let entry = Entry { known: Known::Absent, joined: true, busy: 1, ..Entry::default() };
                 let bytes = entry.bytes(&key);
@@ -582,7 +602,7 @@ impl RecordWatch for VersionCache {
         let mut state = self.state.write();
         let state = &mut *state;
         if self.skipped.swap(false, Ordering::SeqCst) {
-            // What was read in meanwhile may lack them.
+            // A concurrent fill may have missed the skipped changes.
             self.shared.resize(state.forget().1, 0);
         }
         let before = state.bytes;

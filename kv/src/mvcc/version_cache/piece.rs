@@ -1,4 +1,4 @@
-//! A piece of the key space as it is read in.
+//! Loads a contiguous chunk of the key space into the version cache.
 
 use rutile_proto::ids::Timestamp;
 
@@ -11,22 +11,22 @@ use crate::mvcc::write::{WriteRef, WriteType};
 use crate::mvcc::{Result, STEPS_BEFORE_SEEK_MAX};
 use crate::raftstore::{RegionIterator, RegionSnapshot};
 
-/// It has so many keys; in tests so few that pieces meet everywhere.
+/// Maximum number of keys in a chunk. Tests use a tiny value to exercise chunk boundaries.
 const KEYS_MAX: usize = if cfg!(test) { 3 } else { 512 };
-/// Longer values stay in the engine.
+/// Longer values are not cached.
 const VALUE_LEN_MAX: usize = 4 << 10;
 
-/// Keys with what is known of them, as they are read in.
+/// The cache entries loaded by one fill.
 pub(super) struct Piece {
     pub(super) entries: Vec<(CacheKey, Entry)>,
-    /// Where it ends.
+    /// Exclusive end of the chunk.
     pub(super) to: Vec<u8>,
     pub(super) ends_region: bool,
     pub(super) removed_at: Timestamp,
 }
 
 impl Piece {
-    /// From a place up to another, or as far as a piece goes.
+    /// Reads from `from` up to `to`, or until the chunk is full.
     pub(super) fn read(snapshot: &RegionSnapshot, from: &[u8], to: &[u8]) -> Result<Piece> {
         let bounds = |upper: &[u8]| IterOptions {
             lower: from.to_vec(),
@@ -40,7 +40,7 @@ impl Piece {
         let (mut key, mut keys) = (CacheKey::new(), 0);
         while valid && keys < KEYS_MAX && bytes < FILL_BYTES_MAX {
             key = split_ts(cursor.key())?.0.into();
-            // A place right behind a key is still before that key's versions.
+            // The successor of a key still sorts before that key's versions.
             if key[..] < *from {
                 valid = leave(&mut cursor, &key)?;
                 continue;
@@ -57,7 +57,7 @@ impl Piece {
             valid = leave(&mut cursor, &key)?;
         }
         let ends_region = !valid && to.is_empty();
-        // No key is there, or it has an entry already.
+        // The end is either not a valid key or already has an entry.
         let to = match &snapshot.region().end_key {
             _ if valid => behind(&key),
             _ if !to.is_empty() => to.to_vec(),
@@ -86,7 +86,8 @@ impl Piece {
     }
 }
 
-/// A place among keys as a bound among their versions. Keys in PD form never end with a zero; what is [`behind`] one does.
+/// Converts a key bound into a bound on versioned keys. Encoded keys never end with a zero byte, but the
+/// result of `successor` does.
 fn past_versions(place: &[u8]) -> Vec<u8> {
     match place.iter().rposition(|byte| *byte != 0) {
         Some(last) if last + 1 < place.len() => [&place[..=last], &[0xff; 9]].concat(),
@@ -94,7 +95,8 @@ fn past_versions(place: &[u8]) -> Vec<u8> {
     }
 }
 
-/// The newest version of the key under the cursor, which stays on the key's records or goes to the next.
+/// Reads the newest version of the key under the cursor. The cursor stays on the key's records or moves to
+/// the next key.
 fn newest(
     cursor: &mut RegionIterator,
     snapshot: &RegionSnapshot,
@@ -134,7 +136,7 @@ fn is_on(cursor: &RegionIterator, key: &[u8]) -> bool {
     split_ts(cursor.key()).is_ok_and(|(current, _)| current == key)
 }
 
-/// To the next key; false if there is none.
+/// Moves the cursor to the next key. Returns false if there is none.
 fn leave(cursor: &mut RegionIterator, key: &[u8]) -> Result<bool> {
     let mut steps = 0;
     while cursor.valid() && is_on(cursor, key) {

@@ -1,4 +1,4 @@
-//! Where and how a region is split.
+//! Split key selection and split proposals.
 
 use bytes::Bytes;
 use rutile_proto::{codec, key, metapb};
@@ -13,11 +13,12 @@ use crate::raftstore::messages::StoreMsg;
 use crate::raftstore::region_error;
 use crate::raftstore::registry::Published;
 
-/// Length in bytes of the timestamp behind versioned keys.
+/// Length in bytes of the timestamp suffix of a versioned key.
 const TS_SIZE_BYTES: usize = 8;
 
-/// The best region bound at or shortly after `pd_key`: a memcomparable string without a timestamp, because clients decode bounds
-/// so. A raw key, which may be anything, is rounded to the end of its first 8 bytes.
+/// Returns a valid region boundary at or near `pd_key`. Clients decode boundaries as memcomparable strings
+/// without a timestamp, so a timestamp is stripped. An arbitrary raw key is reduced to its first 8 bytes and
+/// encoded.
 #[must_use]
 pub fn split_bound(pd_key: &[u8]) -> Bytes {
     let mut rest = pd_key;
@@ -27,7 +28,7 @@ pub fn split_bound(pd_key: &[u8]) -> Bytes {
     codec::encoded_bytes(&pd_key[..pd_key.len().min(8)]).into()
 }
 
-/// The keys that cut the region, in order.
+/// Returns the keys that lie strictly inside the region, sorted and deduplicated.
 pub(in crate::raftstore) fn cuts(region: &metapb::Region, mut keys: Vec<Bytes>) -> Vec<Bytes> {
     keys.retain(|k| k > &region.start_key && key::in_range(k, &region.start_key, &region.end_key));
     keys.sort();
@@ -35,7 +36,7 @@ pub(in crate::raftstore) fn cuts(region: &metapb::Region, mut keys: Vec<Bytes>) 
     keys
 }
 
-/// Asks the placement driver for ids, proposes the split and waits until all resulting regions are there.
+/// Allocates IDs from PD, proposes the split and waits until all resulting regions exist.
 pub(in crate::raftstore) async fn split(
     ctx: &StoreContext,
     pd: &dyn PdClient,
@@ -53,7 +54,7 @@ pub(in crate::raftstore) async fn split(
     let ids = pd.ask_batch_split((**region).clone(), keys.len() as u32).await;
     let ids = ids.map_err(|e| region_error::other(e.to_string()))?;
     if ids.len() != keys.len() || ids.iter().any(|id| id.new_peer_ids.len() != region.peers.len()) {
-        return Err(region_error::other("the placement driver answered with too few ids"));
+        return Err(region_error::other("the placement driver returned too few IDs"));
     }
     let piece = |(end_key, id): (Bytes, rutile_proto::pdpb::SplitId)| SplitPiece {
         end_key,
@@ -67,7 +68,7 @@ pub(in crate::raftstore) async fn split(
     let callback = Callback::Admin(Box::new(move |result| drop(tx.send(result))));
     let propose = StoreMsg::Propose { region_id: region.id(), term: published.term, data, callback };
     let _ = ctx.store_of(region.id()).send(propose);
-    rx.await.unwrap_or_else(|_| Err(region_error::undetermined("the store stops")))
+    rx.await.unwrap_or_else(|_| Err(region_error::undetermined("the store is stopping")))
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use crate::raftstore::context::StoreContext;
 use crate::raftstore::messages::StoreMsg;
 use crate::raftstore::region::leader_context;
 
-/// A hand-over waits no longer for observers.
+/// Maximum time that a leader transfer waits for observers.
 const PREPARATION_MAX: std::time::Duration = std::time::Duration::from_secs(2);
 
 /// See [`RaftStore::hand_over`].

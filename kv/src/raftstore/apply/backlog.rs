@@ -1,25 +1,25 @@
-//! How much the apply threads of a store have before them.
+//! Apply backlog accounting, used for backpressure on followers.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use raft::eraftpb::Entry;
 
-/// From here on followers take no more entries: their leaders send them again.
+/// Above this backlog, followers drop appends; their leaders resend them.
 const BYTES_MAX: usize = 64 << 20;
 
-/// Bytes of committed entries that wait for a store's apply threads. Cheap to clone.
+/// Total size of the committed entries queued for a store's apply threads. Cheap to clone.
 #[derive(Clone, Default)]
 pub(crate) struct Backlog(Arc<AtomicUsize>);
 
-/// Some of them; counted until it is dropped.
+/// Counts bytes towards the backlog until it is dropped.
 pub(crate) struct Queued {
     backlog: Backlog,
     bytes: usize,
 }
 
 impl Backlog {
-    /// Counts entries.
+    /// Adds entries to the backlog.
     pub(crate) fn add(&self, entries: &[Entry]) -> Queued {
         self.add_bytes(entries.iter().map(|entry| entry.data.len() + entry.context.len()).sum())
     }
@@ -29,7 +29,7 @@ impl Backlog {
         Queued { backlog: self.clone(), bytes }
     }
 
-    /// Whether there is so much that no more should come.
+    /// Returns whether the backlog exceeds its limit.
     pub(crate) fn is_full(&self) -> bool {
         self.0.load(Ordering::Relaxed) > BYTES_MAX
     }

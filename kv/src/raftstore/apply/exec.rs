@@ -1,4 +1,4 @@
-//! The effect of one entry.
+//! Execution of a single committed entry.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use crate::raftstore::storage::peer_storage::{INIT_LOG_INDEX, INIT_LOG_TERM};
 use crate::raftstore::{keys, region_error};
 
 impl Applier {
-    /// Puts the entry's effect into the batch, and the callback where it is called once that is written.
+    /// Adds the entry's effect to the batch and queues its callback to run after the batch is written.
     pub(super) fn exec(&mut self, delegate: &mut Delegate, entry: &Entry, callback: Option<Callback>) {
         match entry.get_entry_type() {
             EntryType::EntryNormal => {}
@@ -40,7 +40,7 @@ impl Applier {
             delegate.records.lose(&delegate.handle);
         }
         match command {
-            // Raft leaves an empty entry where it does not accept a change of members.
+            // Raft substitutes an empty entry for a configuration change that it rejects.
             Ok(Command::Noop) => callback.into_iter().for_each(|c| c.fail(region_error::stale_command())),
             Ok(Command::Write { version, changes }) => {
                 if let Some(callback) = self.pass_epoch(delegate, version, callback) {
@@ -71,7 +71,7 @@ impl Applier {
                     self.exec_ingest(delegate, entry.index, &ingest, callback);
                 }
             }
-            // The batch is written first: see `Applier::hash`.
+            // The batch must be written first; see `Applier::schedule_hash`.
             Ok(Command::ComputeHash { .. }) => {}
             Ok(Command::VerifyHash { index, hash }) => {
                 delegate.results.push(ExecResult::VerifyHash { index, hash });
@@ -80,7 +80,8 @@ impl Applier {
         }
     }
 
-    /// `None` when the region was split between proposal and now: the entry has no effect, and its proposer is told.
+    /// Checks an entry's epoch version. Returns `None` and fails the callback if the epoch changed after the
+    /// proposal, in which case the entry has no effect.
     #[allow(clippy::option_option)]
     fn pass_epoch(
         &self,
@@ -89,7 +90,7 @@ impl Applier {
         callback: Option<Callback>,
     ) -> Option<Option<Callback>> {
         let current = delegate.region.region_epoch.unwrap_or_default().version;
-        if version == current || planted!(ForgetEpoch) {
+        if version == current || injected_bug!(ForgetEpoch) {
             return Some(callback);
         }
         assert!(version < current, "an entry of region {} from a later epoch", delegate.region.id());
@@ -127,7 +128,7 @@ impl Applier {
                     self.batch.delete(cf, &self.key_buffer);
                 }
                 Change::DeleteVersions(key) => {
-                    // An engine that fails has told the node.
+                    // A failing engine has already reported the error to the node.
                     let versions = self.engine.versions_from(&key::data_key(key));
                     self.failed |= versions.is_err();
                     for version in versions.unwrap_or_default() {
@@ -156,7 +157,7 @@ impl Applier {
     fn exec_split(&mut self, delegate: &mut Delegate, split: &SplitCommand, callback: Option<Callback>) {
         let Some(regions) = split_region(&delegate.region, split) else {
             if let Some(callback) = callback {
-                callback.fail(region_error::other("the split keys are no cuts of the region"));
+                callback.fail(region_error::other("the split keys are invalid for this region"));
             }
             delegate.results.push(ExecResult::SplitRefused);
             return;
@@ -186,7 +187,7 @@ impl Applier {
         delegate.results.push(ExecResult::Split { regions, callback });
     }
 
-    /// A committed entry that cannot be understood means that this log is not what was written.
+    /// Stops the store: a committed entry that cannot be decoded means that the log is corrupt.
     pub(super) fn malformed(&mut self, delegate: &Delegate, entry: &Entry) {
         self.failed = true;
         self.engine.fail(Error::Corruption(format!(
@@ -204,7 +205,8 @@ fn into_write(callback: Callback) -> Option<super::WriteCallback> {
     }
 }
 
-/// The regions after a split, in key order; the original is the last. `None` when the keys do not ascend within the region.
+/// Returns the regions after a split in key order, with the original last. Returns `None` unless the keys are
+/// ascending and inside the region.
 fn split_region(region: &metapb::Region, split: &SplitCommand) -> Option<Vec<metapb::Region>> {
     let mut epoch = region.region_epoch.unwrap_or_default();
     epoch.version += split.pieces.len() as u64;

@@ -1,4 +1,4 @@
-//! Takes in table files that an entry names. The region waits for a snapshot where a file is missing.
+//! Applies SST ingestion entries. If a file is missing, the region pauses and waits for a snapshot.
 
 use prost::Message as _;
 use raft::eraftpb::Entry;
@@ -14,8 +14,8 @@ use crate::raftstore::messages::StoreMsg;
 use crate::raftstore::storage::ingest::{self, Ingested};
 
 impl Applier {
-    /// Whether this store has the files of an entry. What was applied before is written then: files go beneath whatever is written later.
-    /// `None` when the engine failed.
+    /// Returns whether this store has all the files of an entry, or `None` if the engine failed. Writes the
+    /// current batch first, because ingested files are ordered before any later write.
     pub(super) fn has_files(
         &mut self,
         delegate: Box<Delegate>,
@@ -25,7 +25,7 @@ impl Applier {
             return Some((delegate, true));
         };
         if version != delegate.region.region_epoch.unwrap_or_default().version {
-            // Has no effect.
+            // The entry has a stale epoch and no effect.
             return Some((delegate, true));
         }
         let delegate = self.write_effects(delegate)?;
@@ -33,18 +33,18 @@ impl Applier {
         let Some(error) = missing else { return Some((delegate, true)) };
         let region_id = delegate.region.id();
         if delegate.region.peers.len() == 1 {
-            // Nobody else can have it.
+            // No other replica can provide the data.
             self.failed = true;
             self.engine.fail(Error::Corruption(format!("region {region_id}: {error}")));
             return None;
         }
-        tracing::info!(%region_id, %error, "needs a snapshot");
+        tracing::info!(%region_id, %error, "SST file is missing; requesting a snapshot");
         let store = &self.stores[(region_id.get() % self.stores.len() as u64) as usize];
         let _ = store.send(StoreMsg::NeedsSnapshot { region_id });
         Some((delegate, false))
     }
 
-    /// The batch is empty: see [`Applier::has_files`].
+    /// Ingests the files. The batch is empty at this point; see `Applier::has_files`.
     pub(super) fn exec_ingest(
         &mut self,
         delegate: &mut Delegate,
@@ -58,7 +58,7 @@ impl Applier {
             (Ok(()), _) => {}
             (Err(error), callback) => {
                 self.failed = true;
-                let outcome = crate::raftstore::region_error::undetermined("the store stops");
+                let outcome = crate::raftstore::region_error::undetermined("the store is stopping");
                 callback.into_iter().for_each(|callback| callback.fail(outcome.clone()));
                 self.engine.fail(error);
             }
@@ -67,18 +67,18 @@ impl Applier {
 
     fn take_in(&self, delegate: &mut Delegate, index: u64, ingest: &IngestCommand) -> Result<()> {
         let malformed =
-            |meta: &SstMeta| Error::Corruption(format!("a table file {:?}", meta.encode_to_vec()));
+            |meta: &SstMeta| Error::Corruption(format!("invalid SST metadata {:?}", meta.encode_to_vec()));
         let mut files = Vec::with_capacity(ingest.files.len());
         for meta in &ingest.files {
             files.push(ingest::file_of(&self.engine, meta).ok_or_else(|| malformed(meta))?);
             delegate.bytes += meta.total_bytes;
             delegate.keys += meta.total_kvs;
         }
-        // Values before the records that point at them.
+        // Ingest values before the write records that reference them.
         files.sort_by_key(|(cf, _)| *cf);
-        edge!("raftstore::ingest::before");
+        crash_point!("raftstore::ingest::before");
         self.engine.ingest(&files)?;
-        edge!("raftstore::ingest::after");
+        crash_point!("raftstore::ingest::after");
         metrics::FILES_INGESTED.inc_by(files.len() as u64);
         self.ingested.add(Ingested { region_id: delegate.region.id(), index, files });
         Ok(())

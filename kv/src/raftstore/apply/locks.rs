@@ -1,20 +1,20 @@
-//! Changes of locks, collected while entries take effect and told to who watches them.
+//! Collects lock changes during apply and delivers them to the region's lock observer.
 
 use super::RegionHandle;
 use crate::engine::Cf;
 use crate::raftstore::command::Change;
 use rutile_proto::ids::Timestamp;
 
-/// Of one region, in the current batch.
+/// The lock changes of one region in the current batch.
 #[derive(Default)]
 pub(super) struct LockChanges {
     changes: Vec<(Box<[u8]>, Option<Timestamp>)>,
-    /// There were some that nobody watched, or that are not single keys.
+    /// Some changes happened without an observer, or affected a whole range.
     lost: bool,
 }
 
 impl LockChanges {
-    /// Takes one change of an entry.
+    /// Records one change of an entry.
     pub(super) fn note(&mut self, handle: &RegionHandle, change: &Change<'_>) {
         let (key, lock) = match change {
             Change::Put(Cf::Lock, key, lock) => (*key, Some(*lock)),
@@ -31,8 +31,8 @@ impl LockChanges {
         }
     }
 
-    /// After the batch is visible. A watch that came after some of the changes hears that it missed them: whether what it looks at
-    /// itself has them is not known.
+    /// Delivers the changes after the batch is visible. An observer that registered partway through is told
+    /// that it missed changes, because its own scan may or may not include them.
     pub(super) fn deliver(&mut self, handle: &RegionHandle) {
         let lost = std::mem::take(&mut self.lost);
         if !lost && self.changes.is_empty() {

@@ -1,7 +1,8 @@
-//! Changes of a region's members.
+//! Applies membership changes.
 //!
-//! One change is applied at once; several go through a joint configuration, in which old and new members decide together
-//! (raft dissertation §4.3), and which an empty change leaves. What the region then looks like is decided here, purely.
+//! A single change takes effect directly. Several changes go through a joint configuration, in which both the
+//! old and the new majority must agree (Raft dissertation, section 4.3); an empty change leaves it. The
+//! resulting region is computed by pure functions.
 
 use std::sync::Arc;
 
@@ -18,7 +19,8 @@ use crate::raftstore::messages::ExecResult;
 use crate::raftstore::{keys, region_error};
 
 impl Applier {
-    /// Puts the region's new members into the batch. The store thread tells raft, whether or not the entry had an effect.
+    /// Writes the region's new membership to the batch. The store thread informs Raft whether or not the
+    /// entry had an effect.
     pub(super) fn exec_members(
         &mut self,
         delegate: &mut Delegate,
@@ -63,7 +65,8 @@ impl Applier {
     }
 }
 
-/// The region after a change of its members; what is wrong with the change otherwise. No change leaves a joint configuration.
+/// Returns the region after a membership change, or the reason why the change is invalid. An empty list
+/// leaves the joint configuration.
 pub(crate) fn change_members(
     region: &metapb::Region,
     changes: &[(ConfChangeType, metapb::Peer)],
@@ -72,7 +75,7 @@ pub(crate) fn change_members(
     let (peers, steps) = match changes.len() {
         0 if joint => leave_joint(region),
         0 => return Err(format!("region {} is not in a joint configuration", region.id())),
-        _ if joint => return Err(format!("region {} is in a joint configuration already", region.id())),
+        _ if joint => return Err(format!("region {} is already in a joint configuration", region.id())),
         n => {
             let mut peers = region.peers.clone();
             for (kind, peer) in changes {
@@ -90,7 +93,7 @@ pub(crate) fn change_members(
     Ok(region)
 }
 
-/// Whether the region is between two configurations.
+/// Returns whether the region is in a joint configuration.
 pub(crate) fn is_joint(region: &metapb::Region) -> bool {
     region.peers.iter().any(|p| matches!(p.role(), PeerRole::IncomingVoter | PeerRole::DemotingVoter))
 }
@@ -121,7 +124,7 @@ fn change_one(
         && peers[at].id() != peer.id()
     {
         return Err(format!(
-            "store {} has peer {} already, not {}",
+            "store {} already has peer {}, not {}",
             peer.store_id(),
             peers[at].id(),
             peer.id()
@@ -136,15 +139,15 @@ fn change_one(
     match (at.map(|at| (at, peers[at].role())), kind) {
         (None, ConfChangeType::AddNode) => peers.push(new(incoming)),
         (None, ConfChangeType::AddLearnerNode) => peers.push(new(PeerRole::Learner)),
-        (None, ConfChangeType::RemoveNode) => return Err(format!("peer {} is no member", peer.id())),
+        (None, ConfChangeType::RemoveNode) => return Err(format!("peer {} is not a member", peer.id())),
         (Some((at, PeerRole::Learner)), ConfChangeType::AddNode) => peers[at].set_role(incoming),
         (Some((at, PeerRole::Voter)), ConfChangeType::AddLearnerNode) => peers[at].set_role(demoted),
         (Some((at, PeerRole::Learner)), ConfChangeType::RemoveNode) => drop(peers.remove(at)),
         (Some((at, PeerRole::Voter)), ConfChangeType::RemoveNode) if !joint => drop(peers.remove(at)),
         (Some((_, PeerRole::Voter)), ConfChangeType::RemoveNode) => {
-            return Err(format!("peer {} votes: it must become a learner first", peer.id()));
+            return Err(format!("peer {} is a voter: it must become a learner first", peer.id()));
         }
-        (Some((_, role)), _) => return Err(format!("peer {} is {role:?} already", peer.id())),
+        (Some((_, role)), _) => return Err(format!("peer {} is already {role:?}", peer.id())),
     }
     Ok(())
 }
@@ -182,10 +185,10 @@ mod tests {
         assert_eq!(roles(&promoted), [(1, PeerRole::Voter), (2, PeerRole::Voter)]);
         assert_eq!(roles(&with(&promoted, RemoveNode, 1).unwrap()), [(2, PeerRole::Voter)]);
         assert!(with(&one, RemoveNode, 1).unwrap_err().contains("no voter"));
-        assert!(with(&one, RemoveNode, 3).unwrap_err().contains("no member"));
+        assert!(with(&one, RemoveNode, 3).unwrap_err().contains("not a member"));
         assert!(with(&one, AddNode, 1).is_err());
         let other = metapb::Peer { id: 9, store_id: 1, ..Default::default() };
-        assert!(change_members(&one, &[(AddNode, other)]).unwrap_err().contains("has peer 1 already"));
+        assert!(change_members(&one, &[(AddNode, other)]).unwrap_err().contains("already has peer 1"));
     }
 
     #[test]

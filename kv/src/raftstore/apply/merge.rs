@@ -1,7 +1,8 @@
-//! A merge: the source gives up (prepare), the target takes over its range (commit), or the source goes on (rollback).
+//! Applies region merges: the source stops serving (`PrepareMerge`), then either the target absorbs its range
+//! (`CommitMerge`) or the source resumes (`RollbackMerge`).
 //!
-//! The commit takes effect on each store when the source there has applied everything up to the prepare; until then the target's
-//! entries wait. Source and target change in one batch.
+//! On each store, the commit takes effect once the local source peer has applied its prepare; until then the
+//! target is paused. Source and target are updated in one batch.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -33,7 +34,7 @@ impl Applier {
         self.batch.put(Cf::Raft, &keys::region_state(region.id()), &state.encode_to_vec());
     }
 
-    /// The source takes no more writes, and its members do not change any more.
+    /// Applies `PrepareMerge`: the source stops accepting writes and membership changes.
     pub(super) fn exec_prepare_merge(
         &mut self,
         delegate: &mut Delegate,
@@ -60,7 +61,7 @@ impl Applier {
         delegate.results.push(ExecResult::MergePrepared { region, state, callback });
     }
 
-    /// The target changed: the source goes on.
+    /// Applies `RollbackMerge`: the target has changed, so the source resumes service.
     pub(super) fn exec_rollback_merge(&mut self, delegate: &mut Delegate) {
         if !delegate.merging {
             return;
@@ -75,7 +76,7 @@ impl Applier {
         delegate.results.push(ExecResult::MergeEnded { region: Some(region) });
     }
 
-    /// The target takes over the source's range.
+    /// Applies `CommitMerge`: the target absorbs the source's range.
     pub(super) fn exec_commit_merge(
         &mut self,
         delegate: &mut Delegate,
@@ -92,7 +93,7 @@ impl Applier {
         };
         self.put_state(PeerState::Normal, &region, None);
         let tombstone = merged_tombstone(&source);
-        // With the index of the prepare: its log was taken over here to its end.
+        // Recording the prepare index shows that this store applied the source's entire log.
         let state = MergeState { target: Some(region.clone()), commit: commit.commit, ..Default::default() };
         self.put_state(PeerState::Tombstone, &tombstone, Some(state));
         self.batch.delete(Cf::Raft, &keys::apply_state(source.id()));
@@ -101,8 +102,8 @@ impl Applier {
         delegate.results.push(ExecResult::MergeCommitted { region, source, callback });
     }
 
-    /// Whether the source of a merge is ready on this store, for which the commit waits. `None` when the engine
-    /// failed. The delegate's effects so far are written when this looks at the source.
+    /// Returns whether the local source peer is ready for the merge to commit, or `None` if the engine
+    /// failed. Writes the current batch before inspecting the source.
     pub(super) fn is_source_ready(
         &mut self,
         delegate: Box<Delegate>,
@@ -112,7 +113,7 @@ impl Applier {
             return Some((delegate, true));
         };
         if !expects(&delegate, &commit) {
-            // Has no effect.
+            // The entry is stale and has no effect.
             return Some((delegate, true));
         }
         let target_id = delegate.region.id();
@@ -157,14 +158,14 @@ impl Applier {
         }
     }
 
-    /// The region waits with an entry and all that follow.
+    /// Pauses the region, holding back this entry and all later ones.
     pub(super) fn pause(&mut self, mut delegate: Box<Delegate>, rest: ApplyTask) {
-        tracing::debug!(region_id = %delegate.region.id(), "waits before an entry that cannot be applied yet");
+        tracing::debug!(region_id = %delegate.region.id(), "pausing apply at an entry that is not ready");
         delegate.waiting = Some(VecDeque::from([rest]));
         self.delegates.insert(delegate.region.id(), delegate);
     }
 
-    /// The source is ready: the target goes on.
+    /// Resumes a paused region and applies the entries that were held back.
     pub(super) fn resume(&mut self, region_id: RegionId) {
         let Some(delegate) = self.delegates.get_mut(&region_id) else { return };
         for task in delegate.waiting.take().into_iter().flatten() {
@@ -173,30 +174,30 @@ impl Applier {
     }
 }
 
-/// How far the source of a merge is here.
+/// The progress of a merge source on this store.
 enum Source {
-    /// It has not applied its prepare.
+    /// The source has not yet applied its prepare.
     Behind,
-    /// Its prepare has this index in its log.
+    /// The source has applied the prepare at this log index.
     Prepared(u64),
-    /// This store has heard that others have merged it.
+    /// The source was destroyed because other stores have already merged it.
     Gone,
 }
 
-/// Whether the target is still what the source wanted to be merged into.
+/// Returns whether the target still has the epoch that the source expects and is not itself merging.
 fn expects(delegate: &Delegate, commit: &CommitMergeCommand) -> bool {
     let epoch = delegate.region.region_epoch.unwrap_or_default();
     (epoch.conf_ver, epoch.version) == (commit.conf_ver, commit.version) && !delegate.merging
 }
 
-/// The source as it is remembered: nobody is its member any more.
+/// Returns the tombstone metadata of a merged source, which has no members.
 pub(crate) fn merged_tombstone(source: &metapb::Region) -> metapb::Region {
     let mut tombstone = metapb::Region { peers: Vec::new(), ..source.clone() };
     tombstone.region_epoch.get_or_insert_default().conf_ver += 1;
     tombstone
 }
 
-/// The target with the source's range; `None` when they are no neighbours.
+/// Returns the target extended by the source's range, or `None` if they are not adjacent.
 pub(crate) fn merge_regions(target: &metapb::Region, source: &metapb::Region) -> Option<metapb::Region> {
     let mut region = target.clone();
     if !source.end_key.is_empty() && source.end_key == target.start_key {

@@ -1,8 +1,9 @@
-//! Applies committed entries, in threads of its own.
+//! Apply threads: apply committed Raft entries to the engine.
 //!
-//! Each region belongs to one apply thread. A thread takes what has queued up, puts the effects and the regions' apply states into
-//! one RocksDB batch, writes it, and only then tells readers and proposers. Invariant: a region's apply state in RocksDB
-//! counts exactly the entries whose effects are there.
+//! Each region belongs to one apply thread. A thread drains its queue, puts the effects and the regions'
+//! apply states into one RocksDB write batch, writes it, and only then notifies readers and proposers.
+//!
+//! Invariant: a region's apply state in RocksDB covers exactly the entries whose effects are in RocksDB.
 
 mod backlog;
 mod exec;
@@ -36,42 +37,42 @@ use super::{command, keys, region_error};
 use crate::engine::{Cf, Engine, GarbageRule, WriteBatch};
 use crate::metrics;
 
-/// A batch is written when it is this large, even if more is waiting.
+/// A batch is written once it reaches this size, even if more entries are queued.
 const BATCH_SIZE_BYTES_MAX: usize = 4 << 20;
 
-/// Committed entries of one region, with who waits for which of them (in index order).
+/// Committed entries of one region, with their callbacks in index order.
 pub(crate) struct ApplyTask {
     pub(crate) region_id: RegionId,
     pub(crate) entries: Vec<Entry>,
     pub(crate) callbacks: Vec<(u64, Callback)>,
-    /// When they were handed over, to be measured.
+    /// Time at which the entries were queued, for metrics.
     pub(crate) at: Instant,
-    /// Counts them as long as they wait for the thread.
+    /// Counts the entries towards the backlog while they are queued.
     pub(crate) queued: Option<Queued>,
 }
 
-/// To an apply thread.
+/// A message to an apply thread.
 pub(crate) enum ApplyMsg {
-    /// A peer begins, at what it has applied.
+    /// Registers a peer at its current applied index.
     Register {
         region: Arc<metapb::Region>,
         handle: Arc<RegionHandle>,
-        /// It is about to be merged into another.
+        /// The region is waiting to be merged into another.
         merging: bool,
     },
     Apply(ApplyTask),
-    /// The peer ends here; what it had is replaced by a snapshot.
+    /// Unregisters the peer and replaces its data with a snapshot.
     Snapshot(SnapshotTask),
-    /// The peer ends here; what it had is removed.
+    /// Unregisters the peer and deletes its data.
     Clear(ClearTask),
-    /// What the region waited for has happened.
+    /// Resumes a paused region.
     Resume {
         region_id: RegionId,
     },
     Stop,
 }
 
-/// One region's state machine.
+/// The state machine of one region. Counterpart of TiKV's `ApplyDelegate`.
 struct Delegate {
     region: Arc<metapb::Region>,
     handle: Arc<RegionHandle>,
@@ -80,47 +81,47 @@ struct Delegate {
     bytes: u64,
     keys: u64,
     results: Vec<ExecResult>,
-    /// Has effects in the current batch.
+    /// The region has effects in the current batch.
     dirty: bool,
-    /// Is about to be merged into another region.
+    /// The region is waiting to be merged into another.
     merging: bool,
-    /// Changes of locks in the current batch, for who watches them.
+    /// Lock changes in the current batch, for the lock observer.
     locks: LockChanges,
-    /// The same of all records.
+    /// Record changes in the current batch, for the record observer.
     records: RecordChanges,
-    /// What waits until another region is ready to be merged into this one.
+    /// Tasks held back while the region is paused, for example until a merge source is ready.
     waiting: Option<VecDeque<ApplyTask>>,
 }
 
-/// Ends a state machine; who waits for entries that it has not applied hears that their outcome is not known.
+/// Destroys a delegate. Callbacks of unapplied entries fail with an undetermined result.
 fn end_delegate(delegate: Delegate) -> metapb::Region {
     for task in delegate.waiting.into_iter().flatten() {
         for (_, callback) in task.callbacks {
-            callback.fail(region_error::undetermined("the peer ended, or was replaced by a snapshot"));
+            callback.fail(region_error::undetermined("the peer was destroyed or replaced by a snapshot"));
         }
     }
     (*delegate.region).clone()
 }
 
-/// One apply thread.
+/// The state of one apply thread.
 pub(crate) struct Applier {
     engine: Engine,
     rx: Receiver<ApplyMsg>,
-    /// To the store thread that owns a region, by region id.
+    /// Senders to the store threads, selected by region ID.
     stores: Vec<Sender<StoreMsg>>,
-    /// Told when a region was written to so much that its size should be looked at.
+    /// Receives the IDs of regions that have grown enough to need a split check.
     size_checks: tokio::sync::mpsc::UnboundedSender<RegionId>,
     split_check_diff: u64,
     region_tasks: Sender<RegionTask>,
     delegates: AHashMap<RegionId, Box<Delegate>>,
     batch: WriteBatch,
     dirty: Vec<RegionId>,
-    /// Since when the batch's oldest entry is committed.
+    /// Time at which the oldest entry in the batch was queued.
     oldest: Option<Instant>,
     done: Vec<WriteCallback>,
     key_buffer: Vec<u8>,
     ingested: IngestedFiles,
-    /// An entry could not be understood; nothing more is written.
+    /// An entry could not be applied, so nothing more is written.
     failed: bool,
 }
 
@@ -153,7 +154,7 @@ impl Applier {
         }
     }
 
-    /// Runs until told to stop or until the engine fails.
+    /// Runs until it is stopped or the engine fails.
     pub(crate) fn run(mut self) {
         while let Ok(first) = self.rx.recv() {
             if !self.pump(Some(first), usize::MAX) {
@@ -162,8 +163,8 @@ impl Applier {
         }
     }
 
-    /// Applies a message and those that have come behind it, `messages_max` in all, until the batch is large; then writes it.
-    /// `false` when told to stop or when the engine fails.
+    /// Handles up to `messages_max` queued messages, starting with `first`, or until the batch is full, then
+    /// writes the batch. Returns false if the thread is stopped or the engine fails.
     pub(crate) fn pump(&mut self, first: Option<ApplyMsg>, messages_max: usize) -> bool {
         let mut next = first.or_else(|| self.rx.try_recv().ok());
         let mut taken = 0;
@@ -178,13 +179,13 @@ impl Applier {
         self.flush()
     }
 
-    /// Whether messages have come.
+    /// Returns whether any message is queued.
     #[cfg(test)]
     pub(crate) fn has_work(&self) -> bool {
         !self.rx.is_empty()
     }
 
-    /// `false` when told to stop or when the engine fails.
+    /// Handles one message. Returns false if the thread is stopped or the engine fails.
     fn handle(&mut self, msg: ApplyMsg) -> bool {
         let ended = |this: &mut Self, region_id: RegionId| {
             let written = this.flush();
@@ -242,7 +243,7 @@ impl Applier {
             return;
         };
         if let Some(waiting) = &mut delegate.waiting {
-            // It waits for another region, which must be able to go on.
+            // Release the backlog, because the region that this one waits for must be able to make progress.
             task.queued = None;
             waiting.push_back(task);
             self.delegates.insert(delegate.region.id(), delegate);
@@ -289,7 +290,8 @@ impl Applier {
         self.delegates.insert(region_id, delegate);
     }
 
-    /// Whether an entry can be applied now; the region waits with it otherwise. `None` when the engine failed.
+    /// Returns whether an entry can be applied now; if not, the region must pause. Returns `None` if the
+    /// engine failed.
     fn is_ready(&mut self, delegate: Box<Delegate>, entry: &Entry) -> Option<(Box<Delegate>, bool)> {
         match entry.data.first() {
             Some(&command::KIND_COMMIT_MERGE) => self.is_source_ready(delegate, entry),
@@ -299,7 +301,8 @@ impl Applier {
         }
     }
 
-    /// Writes what is in the batch, with a delegate that is being worked on. `None` when the engine failed.
+    /// Writes the current batch, including the effects of a delegate that is in use. Returns `None` if the
+    /// engine failed.
     fn write_effects(&mut self, mut delegate: Box<Delegate>) -> Option<Box<Delegate>> {
         let region_id = delegate.region.id();
         if !delegate.dirty {
@@ -310,7 +313,7 @@ impl Applier {
         if self.flush() { self.delegates.remove(&region_id) } else { None }
     }
 
-    /// Has a checksum computed of what a region holds now.
+    /// Schedules a checksum of the region's current data.
     fn hash(&self, delegate: &Delegate, safe_point: Timestamp) {
         let snapshot = Arc::new(self.engine.snapshot());
         let garbage = GarbageRule { safe_point, ..self.engine.garbage_rule() };
@@ -323,7 +326,8 @@ impl Applier {
         let _ = self.region_tasks.send(RegionTask::Hash(task));
     }
 
-    /// Writes the batch and tells everybody. `false` when the engine failed.
+    /// Writes the batch and notifies observers, proposers and store threads. Returns false if the engine
+    /// failed.
     fn flush(&mut self) -> bool {
         if self.failed {
             return false;
@@ -340,18 +344,19 @@ impl Applier {
             };
             self.batch.put(Cf::Raft, &keys::apply_state(*region_id), &state.encode_to_vec());
         }
-        edge!("raftstore::apply::before_write");
+        crash_point!("raftstore::apply::before_write");
         let batch = std::mem::replace(&mut self.batch, self.engine.batch());
         metrics::APPLY_BATCH_BYTES.observe(batch.size_bytes() as f64);
         let start = Instant::now();
         let written = self.engine.write(batch);
         metrics::APPLY_WRITE_SECONDS.observe(start.elapsed().as_secs_f64());
         if written.is_err() {
-            // The engine told the node; whoever waits learns that the outcome is unknown.
-            self.done.drain(..).for_each(|done| done(Err(region_error::undetermined("the store stops"))));
+            // The engine has already reported the failure to the node. The outcome of pending writes is
+            // unknown.
+            self.done.drain(..).for_each(|done| done(Err(region_error::undetermined("the store is stopping"))));
             return false;
         }
-        edge!("raftstore::apply::before_acknowledge");
+        crash_point!("raftstore::apply::before_acknowledge");
         let mut dirty = std::mem::take(&mut self.dirty);
         for region_id in &dirty {
             if let Some(delegate) = self.delegates.get_mut(region_id) {
@@ -384,7 +389,7 @@ impl Applier {
         }
     }
 
-    /// The store thread is only woken when there is something for it to do.
+    /// Sends apply results to the store thread, but only if it has something to do.
     fn tell_store(&mut self, region_id: RegionId) {
         let Some(delegate) = self.delegates.get_mut(&region_id) else { return };
         let results = std::mem::take(&mut delegate.results);

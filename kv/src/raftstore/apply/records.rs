@@ -1,4 +1,4 @@
-//! Changes of records, told to who watches a region: before they are visible, and when they are.
+//! Reports record changes to the region's record observer, both before and after they become visible.
 
 use std::sync::Arc;
 
@@ -6,16 +6,16 @@ use super::RegionHandle;
 use crate::engine::Cf;
 use crate::raftstore::RecordWatch;
 
-/// Who was told what of the current batch.
+/// Notification state for the current batch.
 #[derive(Default)]
 pub(super) struct RecordChanges {
     told: Option<Arc<dyn RecordWatch>>,
-    /// There were some that nobody was told of, or that are not single records.
+    /// Some changes happened without an observer, or affected more than single records.
     lost: bool,
 }
 
 impl RecordChanges {
-    /// A record is put or removed.
+    /// Announces a put or delete.
     pub(super) fn note(&mut self, handle: &RegionHandle, cf: Cf, key: &[u8], value: Option<&[u8]>) {
         let watch = handle.record_watch.read();
         let Some(watch) = &*watch else {
@@ -28,7 +28,7 @@ impl RecordChanges {
         }
     }
 
-    /// Anything may change.
+    /// Announces that any record may change.
     pub(super) fn lose(&mut self, handle: &RegionHandle) {
         self.lost = true;
         if let Some(watch) = &*handle.record_watch.read() {
@@ -36,7 +36,8 @@ impl RecordChanges {
         }
     }
 
-    /// The batch is visible. Who began to watch after some of its changes hears that it missed them.
+    /// Reports that the batch is visible. An observer that registered partway through is told that it missed
+    /// changes.
     pub(super) fn deliver(&mut self, handle: &RegionHandle) {
         let (told, lost) = (self.told.take(), std::mem::take(&mut self.lost));
         if let Some(watch) = &*handle.record_watch.read() {

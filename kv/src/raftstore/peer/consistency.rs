@@ -1,5 +1,5 @@
-//! Peers compare their data: at one entry all compute a checksum, a later entry brings the leader's. A difference is reported, never
-//! repaired: nobody knows which of them is right.
+//! Replica consistency check. All peers compute a checksum at one entry, and a later entry carries the
+//! leader's. A mismatch is reported but never repaired, because it is unknown which replica is correct.
 
 use rutile_proto::ids::Timestamp;
 
@@ -7,7 +7,7 @@ use super::Peer;
 use crate::metrics;
 use crate::raftstore::command;
 
-/// A checksum computed here, or one that the leader sent, until the other has come.
+/// Holds the local or the leader's checksum until the other one arrives.
 #[derive(Default)]
 pub(super) struct Checksums {
     own: Option<(u64, u64)>,
@@ -15,14 +15,14 @@ pub(super) struct Checksums {
 }
 
 impl Checksums {
-    /// Whether nothing waits for its counterpart.
+    /// Returns whether no checksum is waiting to be compared.
     pub(super) fn is_empty(&self) -> bool {
         self.own.is_none() && self.leaders.is_none()
     }
 }
 
 impl Peer {
-    /// Lets all peers compute a checksum of what is no garbage at a safe point.
+    /// Proposes that all peers compute a checksum of the data that is live at `safe_point`.
     pub(crate) fn check_consistency(&mut self, safe_point: Timestamp) {
         if self.is_leader && !self.is_merging() {
             self.wake();
@@ -30,7 +30,7 @@ impl Peer {
         }
     }
 
-    /// This peer's checksum as of an index; a leader tells the others.
+    /// Records this peer's checksum at `index`. A leader also replicates it.
     pub(crate) fn on_hashed(&mut self, index: u64, hash: u64) {
         self.checksums.own = Some((index, hash));
         if self.is_leader && !self.is_merging() {
@@ -40,7 +40,7 @@ impl Peer {
         self.compare();
     }
 
-    /// The leader's checksum as of an index.
+    /// Records the leader's checksum at `index`.
     pub(crate) fn on_verify_hash(&mut self, index: u64, hash: u64) {
         self.checksums.leaders = Some((index, hash));
         self.compare();

@@ -1,8 +1,10 @@
-//! Hibernation: a region in which nothing happens stops its clock, and sends no messages.
+//! Region hibernation: an idle region stops ticking and sends no messages. Counterpart of TiKV's hibernate
+//! regions.
 //!
-//! The leader asks, once all followers have everything; each follower that agrees stops its clock; when all have, the leader stops its
-//! own. Whatever happens to a peer wakes it: a message, a proposal, a read; for a follower also that its leader's store is gone. A
-//! leader that wakes tells its followers at once. The lease simply ends meanwhile: the first read confirms it anew.
+//! Once all followers have the whole log, the leader asks them to hibernate. Each follower that agrees stops
+//! ticking, and when all have agreed, so does the leader. Any message, proposal or read wakes a peer; a
+//! follower also wakes when its leader's store is unreachable. A leader that wakes notifies its followers at
+//! once. The lease expires during hibernation, and the first read renews it.
 
 use std::sync::atomic::Ordering;
 
@@ -14,46 +16,46 @@ use rutile_proto::raft_serverpb::{ExtraMessage, ExtraMessageType, RaftMessage};
 use super::{Peer, wrap};
 use crate::raftstore::context::StoreContext;
 
-/// A peer's way to sleep.
+/// The hibernation state of a peer.
 #[derive(Default)]
 pub(super) struct Sleep {
-    /// Ticks in which nothing happened.
+    /// Number of consecutive idle ticks.
     idle_ticks: usize,
-    /// The clock stands still.
+    /// The peer is not ticking.
     asleep: bool,
-    /// Followers whose clock stands still.
+    /// Followers that have agreed to hibernate.
     agreed: Vec<PeerId>,
-    /// The followers must be told that the region is awake.
+    /// The followers must be woken.
     rouse: bool,
 }
 
 impl Sleep {
-    /// Of a peer that rested.
+    /// Restores the state of a reloaded peer.
     pub(super) fn resume(&mut self, asleep: bool) {
         self.asleep = asleep;
     }
 }
 
 impl Peer {
-    /// Whether its clock stands still.
+    /// Returns whether the peer is hibernating.
     pub(crate) fn is_asleep(&self) -> bool {
         self.sleep.asleep
     }
 
-    /// Something happened.
+    /// Records activity, waking the peer if it is hibernating.
     pub(crate) fn wake(&mut self) {
         if !self.sleep.asleep {
             self.sleep.idle_ticks = 0;
             return;
         }
         self.sleep = Sleep::default();
-        // Nobody was silent: nobody was asked.
+        // Silence during hibernation does not mean that a follower is down.
         self.heard.clear();
         self.handle.asleep.store(false, Ordering::Release);
         self.sleep.rouse = self.is_leader;
     }
 
-    /// Tells the followers of a leader that woke, in its next round.
+    /// Wakes the followers in the first round after their leader woke.
     pub(super) fn rouse_followers(&mut self, ctx: &StoreContext) {
         if !std::mem::take(&mut self.sleep.rouse) {
             return;
@@ -64,7 +66,8 @@ impl Peer {
         self.raft.ping();
     }
 
-    /// Whether nothing has happened for long: called once each tick. A region's only member has nobody to ask whether it may rest.
+    /// Called on every tick. Returns whether a single-member region has been idle long enough to be unloaded.
+    /// Always true for other regions, which hibernate first.
     pub(crate) fn is_idle(&mut self, ctx: &StoreContext) -> bool {
         if ctx.config.hibernate_ticks == 0 || !self.is_only_member() || self.is_asleep() {
             return true;
@@ -79,7 +82,7 @@ impl Peer {
         self.handle.asleep.store(true, Ordering::Release);
     }
 
-    /// Lets go of the memory that is only kept for speed.
+    /// Releases spare buffer capacity.
     pub(crate) fn shrink(&mut self) {
         self.proposals.shrink_to_fit();
         self.members_at.shrink_to_fit();
@@ -91,7 +94,7 @@ impl Peer {
         raft.read_states.shrink_to_fit();
     }
 
-    /// After each tick: asks the followers to stop their clocks when nothing has happened for long.
+    /// Called after every tick. Asks the followers to hibernate once the region has been idle long enough.
     pub(super) fn consider_sleep(&mut self, ctx: &StoreContext) {
         if ctx.config.hibernate_ticks == 0 || !self.is_leader || !self.has_nothing_to_do() {
             self.sleep.idle_ticks = 0;
@@ -118,7 +121,7 @@ impl Peer {
         }
     }
 
-    /// Everything is applied everywhere, and nobody waits.
+    /// Returns whether the log is fully replicated and applied, and no request is pending.
     pub(super) fn has_nothing_to_do(&self) -> bool {
         let raft = &self.raft.raft;
         let last = raft.raft_log.last_index();
@@ -133,7 +136,7 @@ impl Peer {
     }
 
     pub(super) fn send_extra(&self, ctx: &StoreContext, to: metapb::Peer, kind: ExtraMessageType) {
-        // The term and the last index say for which state of affairs this holds.
+        // The term and last index identify the state for which the message is valid.
         let mut raft = Message::default();
         raft.term = self.raft.raft.term;
         raft.index = self.raft.raft.raft_log.last_index();
@@ -142,7 +145,7 @@ impl Peer {
         ctx.transport.send(RaftMessage { extra_msg, ..message });
     }
 
-    /// What another peer says outside raft.
+    /// Handles a control message that is not part of the Raft protocol.
     pub(crate) fn on_extra(
         &mut self,
         ctx: &StoreContext,
@@ -169,7 +172,7 @@ impl Peer {
                     self.sleep.agreed.push(from.id());
                 }
             }
-            // Only who is no member any more is answered.
+            // Only removed peers get a reply.
             ExtraMessageType::MsgCheckStalePeer => {}
             _ => self.wake(),
         }

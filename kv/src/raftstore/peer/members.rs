@@ -1,4 +1,4 @@
-//! Changes of members, at the leader that proposes them and at every member that has applied them.
+//! Membership changes: proposal on the leader, and handling of the applied result on every peer.
 
 use std::sync::Arc;
 
@@ -17,7 +17,8 @@ use crate::raftstore::region::conf_state;
 use crate::raftstore::region_error;
 
 impl Peer {
-    /// Proposes a change of members: none leaves a joint configuration, one is a simple change, more are a joint one.
+    /// Proposes a membership change. An empty list leaves the joint configuration, one change is a simple
+    /// change, and several enter a joint configuration.
     pub(crate) fn propose_members(
         &mut self,
         ctx: &StoreContext,
@@ -47,7 +48,7 @@ impl Peer {
             peers: changes.iter().map(|(_, peer)| *peer).collect(),
         };
         if let Err(error) = self.raft.propose_conf_change(command.encode_to_vec(), change) {
-            tracing::debug!(region_id = %self.region.id(), %error, "change of members dropped");
+            tracing::debug!(region_id = %self.region.id(), %error, "configuration change dropped");
             callback(Err(region_error::not_leader(self.region.id(), None)));
             return;
         }
@@ -71,9 +72,10 @@ impl Peer {
             return Err(region_error::merging(self.region.id()));
         }
         if self.raft.raft.has_pending_conf() || !self.raft.raft.commit_to_current_term() {
-            return Err(region_error::other("a change of members is on its way"));
+            return Err(region_error::other("a membership change is in progress"));
         }
-        // Nobody campaigns with a change of members before it: most must be sure to get past this one.
+        // A peer cannot campaign with an unapplied configuration change, so a majority must be able to apply
+        // this one.
         let voters = || self.region.peers.iter().filter(|p| p.role() != PeerRole::Learner);
         if !changes.is_empty()
             && 2 * voters().filter(|p| self.may_need_snapshot(p)).count() >= voters().count()
@@ -84,13 +86,13 @@ impl Peer {
         // A leader that removes itself would leave the region without one.
         match after.peers.iter().find(|p| p.id() == self.peer.id()).map(metapb::Peer::role) {
             Some(PeerRole::Learner) | None => {
-                Err(region_error::other("the leader cannot leave; it must hand over first"))
+                Err(region_error::other("the leader cannot be removed; transfer leadership first"))
             }
             Some(_) => Ok(()),
         }
     }
 
-    /// An entry that changes members is applied. Returns whether this peer is no member any more.
+    /// Handles an applied configuration change. Returns whether this peer was removed.
     pub(crate) fn on_members(
         &mut self,
         ctx: &StoreContext,
@@ -100,7 +102,7 @@ impl Peer {
         if self.members_at.front() == Some(&index) {
             self.members_at.pop_front();
         }
-        // A snapshot that has come meanwhile says it, too.
+        // A snapshot received in the meantime already includes the change.
         let superseded = index <= self.raft.store().truncated().index;
         let Some((region, change)) = changed.filter(|_| !superseded) else { return false };
         match self.raft.apply_conf_change(&change) {
@@ -109,7 +111,7 @@ impl Peer {
                 "raft and region {} disagree about the members",
                 region.id()
             ),
-            Err(error) => panic!("raft refuses the members of region {}: {error}", region.id()),
+            Err(error) => panic!("raft rejected the configuration change of region {}: {error}", region.id()),
         }
         self.senders.retain(|s| region.peers.iter().all(|p| p.id() != s.id()));
         self.heard.retain(|(id, _)| region.peers.iter().any(|p| p.id() == *id));
@@ -128,7 +130,7 @@ impl Peer {
             } else {
                 ctx.registry.end_lease_forever(&self.handle);
             }
-            // New members hear of the region at once.
+            // Contact new members immediately.
             self.raft.ping();
         }
         let state = self.published();

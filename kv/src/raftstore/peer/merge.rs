@@ -1,7 +1,8 @@
-//! Merges: a source that gives up, and its way into the target.
+//! The peer's side of a region merge, as source and as target.
 //!
-//! From the commit of its prepare on, a source serves nothing: another store may have merged it already. Every peer of the source that
-//! has applied the prepare offers the merge to the target's peer on its own store; the one that leads proposes it.
+//! Once its prepare is committed, a source serves no requests, because another store may already have merged
+//! it. Every source peer that has applied the prepare offers the merge to the target peer on its own store,
+//! and the target's leader proposes it.
 
 use std::sync::Arc;
 
@@ -21,27 +22,27 @@ use crate::raftstore::messages::Callback;
 use crate::raftstore::messages::{AdminCallback, StoreMsg};
 use crate::raftstore::region_error;
 
-/// A source's log may be so much longer than what all its peers have.
+/// Maximum number of entries by which a source peer may lag behind its leader.
 const LAG_MAX: u64 = 1024;
-/// Between two offers of the merge to the target.
+/// Ticks between offers of the merge to the target.
 const OFFER_TICKS: u32 = 5;
 
-/// The source of a merge.
+/// The state of a merge source.
 pub(super) struct Merge {
-    /// `None` while the prepare is only committed.
+    /// `None` while the prepare is committed but not yet applied.
     state: Option<MergeState>,
     ticks: u32,
-    /// The target on this store waits.
+    /// ID of the local target region, if it is paused waiting for this source.
     waiting: Option<RegionId>,
 }
 
 impl Peer {
-    /// Whether the peer waits to be merged into another region.
+    /// Returns whether the region is waiting to be merged into another.
     pub(super) fn is_merging(&self) -> bool {
         self.merge.is_some()
     }
 
-    /// Where the log must begin that a merge may need.
+    /// Returns the highest index up to which the log may be truncated without breaking a merge.
     pub(super) fn merge_needs(&self) -> u64 {
         match &self.merge {
             Some(Merge { state: Some(state), .. }) => state.min_index,
@@ -50,12 +51,12 @@ impl Peer {
         }
     }
 
-    /// As the disk has it.
+    /// Restores the merge state loaded from disk.
     pub(crate) fn set_merging(&mut self, state: MergeState) {
         self.merge = Some(Merge { state: Some(state), ticks: 0, waiting: None });
     }
 
-    /// Proposes that this region is merged into a neighbour.
+    /// Proposes merging this region into an adjacent one.
     pub(crate) fn propose_merge(
         &mut self,
         ctx: &StoreContext,
@@ -73,7 +74,7 @@ impl Peer {
         self.propose(ctx, self.raft.raft.term, data, Callback::Admin(callback));
     }
 
-    /// What all peers have of the log, if the merge makes sense.
+    /// Validates a merge and returns the highest index that all peers have.
     fn check_merge(
         &self,
         ctx: &StoreContext,
@@ -96,17 +97,17 @@ impl Peer {
         };
         let raft = &self.raft.raft;
         let wrong = if !same {
-            "the target is not here as it is wanted"
+            "the target is missing, merging or at a different epoch on this store"
         } else if merge_regions(target, region).is_none() {
-            "the target is no neighbour"
+            "the target is not adjacent"
         } else if stores(target) != stores(region) {
             "the peers of the regions are on different stores"
         } else if is_joint(region) || raft.has_pending_conf() {
             "the members are changing"
         } else if raft.lead_transferee.is_some() || !raft.commit_to_current_term() {
             "the leader is changing"
-        } else if region.peers.iter().any(|peer| self.may_need_snapshot(peer)) && !planted!(MergeUnapplied) {
-            // A source gives no snapshot, and the target would wait for ever.
+        } else if region.peers.iter().any(|peer| self.may_need_snapshot(peer)) && !injected_bug!(MergeUnapplied) {
+            // A merging source sends no snapshots, so the target would wait forever.
             "a peer may not be able to apply the log"
         } else {
             let min_index = raft.prs().iter().map(|(_, p)| p.matched).min().unwrap_or(0);
@@ -119,7 +120,8 @@ impl Peer {
         Err(region_error::other(wrong))
     }
 
-    /// A prepare is committed: as soon as others know, another store may merge the region and write to it. Called before they can.
+    /// Stops serving when a prepare is committed. Must be called before other peers learn of the commit,
+    /// because another store may then merge the region and write to it.
     pub(super) fn note_prepares(&mut self, ctx: &StoreContext, entries: &[Entry]) {
         let prepares = |e: &&Entry| e.data.first() == Some(&command::KIND_PREPARE_MERGE);
         let count = entries.iter().filter(prepares).count();
@@ -132,7 +134,8 @@ impl Peer {
         self.reads.fail_all(&region_error::merging(self.region.id()));
     }
 
-    /// A snapshot says how the region went on. A target that waits has to ask anew.
+    /// Discards the merge state, because a snapshot supersedes it. A waiting target is resumed so that it
+    /// checks again.
     pub(super) fn forget_merge(&mut self, ctx: &StoreContext) {
         if let Some(region_id) = self.merge.as_ref().and_then(|merge| merge.waiting) {
             let _ = ctx.applier_of(region_id).send(ApplyMsg::Resume { region_id });
@@ -142,12 +145,12 @@ impl Peer {
         self.splits = 0;
     }
 
-    /// Whether a raft message may be answered: a source confirms no reads.
+    /// Returns whether a Raft message must be ignored: a merge source does not confirm reads.
     pub(super) fn refuses(&self, kind: MessageType) -> bool {
         self.is_merging() && kind == MessageType::MsgReadIndex
     }
 
-    /// The prepare is applied here.
+    /// Handles an applied `PrepareMerge`.
     pub(crate) fn on_merge_prepared(
         &mut self,
         ctx: &StoreContext,
@@ -161,7 +164,7 @@ impl Peer {
             region_id = %region.id(),
             target = state.target.as_ref().map(|t| t.id),
             store_id = %ctx.store_id,
-            "waits to be merged"
+            "merge prepared"
         );
         self.prepares = self.prepares.saturating_sub(1);
         let waiting = self.merge.take().and_then(|m| m.waiting);
@@ -176,14 +179,14 @@ impl Peer {
         }
     }
 
-    /// The region is not merged after all.
+    /// Handles a merge that was rolled back or whose prepare was rejected.
     pub(crate) fn on_merge_ended(&mut self, ctx: &StoreContext, region: Option<Arc<metapb::Region>>) {
         if self.is_applying() {
             return;
         }
         match region {
             Some(region) => {
-                tracing::info!(region_id = %region.id(), store_id = %ctx.store_id, "is not merged after all");
+                tracing::info!(region_id = %region.id(), store_id = %ctx.store_id, "merge rolled back");
                 self.region = region;
                 if let Some(merge) = &mut self.merge {
                     merge.state = None;
@@ -191,7 +194,7 @@ impl Peer {
             }
             None => self.prepares = self.prepares.saturating_sub(1),
         }
-        // Another prepare is applied or committed already, or the target waits for it.
+        // Another prepare is already committed or applied, or the target is waiting for one.
         if self.prepares > 0 || self.merge.as_ref().is_some_and(|m| m.state.is_some() || m.waiting.is_some())
         {
             return;
@@ -206,7 +209,7 @@ impl Peer {
         }
     }
 
-    /// From time to time: offers the merge to the target on this store; calls it off when the target has changed.
+    /// Periodically offers the merge to the local target peer, or rolls it back if the target has changed.
     pub(super) fn offer_merge(&mut self, ctx: &StoreContext) {
         let Some(merge) = &mut self.merge else { return };
         merge.ticks += 1;
@@ -236,7 +239,8 @@ impl Peer {
             let region_id = expected.id();
             let _ = ctx.store_of(region_id).send(StoreMsg::CommitMerge { region_id, commit: offer });
         } else if self.is_leader && epoch(&known.region) > epoch(expected) && self.still_merging(ctx) {
-            // Whatever changed the target came before the merge in its log: no store can commit the merge any more.
+            // The change to the target precedes the merge in its log, so no store can commit the merge any
+            // more.
             self.propose_rollback();
         }
     }
@@ -244,23 +248,25 @@ impl Peer {
     fn propose_rollback(&mut self) {
         let version = self.region.region_epoch.unwrap_or_default().version;
         if let Err(error) = self.raft.propose(Vec::new(), command::encode_rollback_merge(version)) {
-            tracing::debug!(region_id = %self.region.id(), %error, "rollback of a merge dropped");
+            tracing::debug!(region_id = %self.region.id(), %error, "merge rollback proposal dropped");
         }
     }
 
-    /// Whether a region has itself been merged into another: its log has ended on this store, without the merge that it was wanted for.
+    /// Returns whether a region was itself merged into another. Its log has then ended on this store without
+    /// committing this merge.
     fn is_merged(&self, ctx: &StoreContext, region_id: RegionId) -> bool {
         let state = ctx.state_of(region_id);
         state
             .is_some_and(|s| s.state() == PeerState::Tombstone && s.merge_state.is_some_and(|m| m.commit > 0))
     }
 
-    /// The source's state changes in the same batch as the target's.
+    /// Checks the persisted state of the source, which changes in the same batch as the target's.
     fn still_merging(&self, ctx: &StoreContext) -> bool {
         ctx.state_of(self.region.id()).is_some_and(|s| s.state() == PeerState::Merging)
     }
 
-    /// The entries `[low, last]`, or as many of the last ones as are here: the log may have been cut off, or have come by a snapshot.
+    /// Returns the entries `[low, last]`, or the suffix that is still available after a log truncation or
+    /// snapshot.
     fn log_between(&self, low: u64, last: u64) -> Vec<bytes::Bytes> {
         let low = low.max(self.raft.raft.raft_log.first_index());
         if low > last {
@@ -273,7 +279,7 @@ impl Peer {
         entries.and_then(|entries| entries.iter().map(bytes).collect()).unwrap_or_default()
     }
 
-    /// As the target: proposes the merge if this peer leads.
+    /// On the target: proposes `CommitMerge` if this peer is the leader.
     pub(crate) fn propose_commit_merge(&mut self, ctx: &StoreContext, commit: &CommitMergeCommand) {
         let epoch = self.region.region_epoch.unwrap_or_default();
         let fits = (epoch.conf_ver, epoch.version) == (commit.conf_ver, commit.version);
@@ -292,15 +298,15 @@ impl Peer {
         });
         let last = self.raft.raft.raft_log.last_index();
         self.propose(ctx, self.raft.raft.term, data, Callback::Admin(callback));
-        // A proposal that is dropped, as during a transfer of the leadership, is made again.
+        // A dropped proposal, for example during a leader transfer, is retried on the next offer.
         if self.raft.raft.raft_log.last_index() > last {
             self.merging_source = Some(this);
         }
     }
 
-    /// As the source: the target on this store waits until this peer has applied its prepare.
+    /// On the source: catches up to the prepare, for which the local target is waiting.
     pub(crate) fn catch_up(&mut self, ctx: &StoreContext, target_id: RegionId, commit: &CommitMergeCommand) {
-        // An earlier prepare may be in force here, whose rollback this peer lacks.
+        // An earlier prepare may still be in effect here if this peer has not received its rollback.
         let state = self.merge.as_ref().and_then(|m| m.state.as_ref());
         let prepared = state.is_some_and(|state| state.commit == commit.commit);
         if prepared || self.handle.applied_index() >= commit.commit {
@@ -316,7 +322,8 @@ impl Peer {
         }
     }
 
-    /// Appends committed entries that another peer of the region had; raft would get them no more. `false` when some are missing.
+    /// Appends committed entries supplied by another source peer, which Raft will no longer deliver. Returns
+    /// false if there is a gap.
     fn append_merged(&mut self, commit: &CommitMergeCommand) -> bool {
         let committed = self.raft.raft.raft_log.committed;
         if committed >= commit.commit {
@@ -327,7 +334,7 @@ impl Peer {
             commit.entries.iter().filter_map(decode).filter(|e| e.index > committed).collect();
         let (Some(first), Some(last)) = (missing.first(), missing.last()) else { return false };
         let index = first.index - 1;
-        // Behind that, what is here need not be what is committed.
+        // Local entries after this index may differ from the committed ones.
         let known = committed.max(commit.min_index).min(self.raft.raft.raft_log.last_index());
         if index > known || last.index < commit.commit {
             return false;
@@ -341,7 +348,7 @@ impl Peer {
         true
     }
 
-    /// As the target: the source's range is ours.
+    /// On the target: takes over the source's range after `CommitMerge` is applied.
     pub(crate) fn on_merge_committed(&mut self, ctx: &StoreContext, region: Arc<metapb::Region>) {
         self.merging_source = None;
         if self.is_applying() {
@@ -354,7 +361,7 @@ impl Peer {
         }
     }
 
-    /// Fails who wants to write to a source.
+    /// Fails the callback if this region is a merge source; otherwise returns it.
     pub(super) fn refuse_while_merging(&self, callback: Callback) -> Option<Callback> {
         if self.is_merging() {
             callback.fail(region_error::merging(self.region.id()));

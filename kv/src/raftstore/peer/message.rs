@@ -1,4 +1,4 @@
-//! Messages between the peers of a region.
+//! Handling of Raft messages between the peers of a region, and follower health tracking.
 
 use std::time::Duration;
 
@@ -13,14 +13,14 @@ use crate::raftstore::context::StoreContext;
 use crate::raftstore::messages::PdEvent;
 use crate::raftstore::registry::Followers;
 
-/// Senders that are no members, remembered at most.
+/// Maximum number of cached non-member senders.
 const SENDERS_MAX: usize = 8;
-/// A follower is down when it was silent for so many election timeouts.
+/// A follower is considered down after this many election timeouts of silence.
 const DOWN_ELECTIONS: u32 = 3;
-/// How long an unanswered request to take over may still be on its way.
+/// Maximum time for which an unanswered leader transfer request may still be in flight.
 const TRANSFER_IN_FLIGHT_MAX: Duration = Duration::from_secs(30);
 
-/// Whether a message may be the first one to a peer: its store makes the peer then.
+/// Returns whether a message may be the first one sent to a peer, causing its store to create the peer.
 pub(crate) fn is_initial(message: &Message) -> bool {
     match message.get_msg_type() {
         MessageType::MsgRequestVote | MessageType::MsgRequestPreVote => true,
@@ -29,7 +29,7 @@ pub(crate) fn is_initial(message: &Message) -> bool {
     }
 }
 
-/// A raft message with all that its way needs.
+/// Wraps a raft-rs message with routing information and a checksum.
 pub(crate) fn wrap(
     region: &metapb::Region,
     from: metapb::Peer,
@@ -49,23 +49,23 @@ pub(crate) fn wrap(
 }
 
 impl Peer {
-    /// A message of another peer of the region.
+    /// Handles a message from another peer of the region.
     pub(crate) fn step(&mut self, ctx: &StoreContext, from: &metapb::Peer, message: Message) {
         let is_vote =
             matches!(message.get_msg_type(), MessageType::MsgRequestVote | MessageType::MsgRequestPreVote);
         if is_vote && self.voteless_ticks > 0 {
-            // Its clock must run until it may vote.
+            // The peer must keep ticking until it may vote.
             self.wake();
             return;
         }
         if self.refuses(message.get_msg_type()) {
             return;
         }
-        // Raft would look for entries that the snapshot covers; who asks for a new leader asks again.
+        // Raft would look for entries that the snapshot covers. The leader transfer will be retried.
         if self.is_applying() && message.get_msg_type() == MessageType::MsgTimeoutNow {
             return;
         }
-        // A leader that is awake sends heartbeats and a follower answers them; a region falls asleep all the same.
+        // Heartbeats do not count as activity; otherwise a region could never hibernate.
         if !matches!(message.get_msg_type(), MessageType::MsgHeartbeat | MessageType::MsgHeartbeatResponse) {
             self.wake();
         }
@@ -77,7 +77,7 @@ impl Peer {
                 %region_id,
                 store_id = %from.store_id(),
                 fault,
-                "a raft message that no peer would send"
+                "dropping an invalid raft message"
             );
             return;
         }
@@ -85,16 +85,16 @@ impl Peer {
             && !message.entries.is_empty()
             && ctx.backlog.is_full()
         {
-            // As if it had been lost: its leader sends it again.
+            // Backpressure: drop the append as if it were lost. The leader resends it.
             return;
         }
         self.remember(ctx, from);
         if let Err(error) = self.raft.step(message) {
-            tracing::debug!(region_id = %self.region.id(), %error, "raft message refused");
+            tracing::debug!(region_id = %self.region.id(), %error, "raft message rejected");
         }
     }
 
-    /// Whether a message is about nothing but the log, in this peer's term and epoch.
+    /// Returns whether a message is ordinary replication traffic in this peer's term and epoch.
     pub(crate) fn is_plain(&self, outer: &RaftMessage, message: &Message) -> bool {
         use MessageType::{MsgAppend, MsgAppendResponse, MsgHeartbeat, MsgHeartbeatResponse};
         matches!(message.get_msg_type(), MsgAppend | MsgAppendResponse | MsgHeartbeat | MsgHeartbeatResponse)
@@ -122,7 +122,7 @@ impl Peer {
         }
     }
 
-    /// A member says how far it has applied the log.
+    /// Records the applied index that a member reported.
     pub(crate) fn note_applied(&mut self, peer_id: PeerId, index: u64) {
         match self.applied_by.iter_mut().find(|(id, _)| *id == peer_id) {
             Some((_, known)) => *known = index,
@@ -140,7 +140,7 @@ impl Peer {
     pub(super) fn to_raft_message(&self, message: &Message) -> Option<RaftMessage> {
         let to_peer = self.address(PeerId(message.to))?;
         let mut out = wrap(&self.region, self.peer, to_peer, message)?;
-        // Zero stands for a store that does not tell.
+        // Zero is reserved for stores that do not report an applied index.
         out.applied_index = self.handle.applied_index().max(1);
         if is_initial(message) {
             out.start_key = self.region.start_key.clone();
@@ -149,7 +149,7 @@ impl Peer {
         Some(out)
     }
 
-    /// Whether a sender was a member once and is no more: it does not know how the region went on.
+    /// Returns whether the sender is a former member with a stale epoch.
     pub(crate) fn is_gone(&self, from: &metapb::Peer, epoch: &metapb::RegionEpoch) -> bool {
         let own = self.region.region_epoch.unwrap_or_default();
         self.is_initialized()
@@ -157,7 +157,7 @@ impl Peer {
             && self.region.peers.iter().all(|p| p.id() != from.id())
     }
 
-    /// Tells a peer that it is no member any more.
+    /// Tells a peer that it has been removed from the region.
     pub(crate) fn send_gone(&self, ctx: &StoreContext, to: metapb::Peer) {
         ctx.transport.send(RaftMessage {
             region_id: self.region.id,
@@ -169,7 +169,7 @@ impl Peer {
         });
     }
 
-    /// The store of a member is gone: if it was the leader's, this peer's clock must run.
+    /// Wakes a hibernating follower if its leader's store is unreachable. Returns whether it was woken.
     pub(crate) fn on_store_unreachable(&mut self, store_id: StoreId) -> bool {
         let leader = self.raft.raft.leader_id;
         let concerns = self.is_asleep()
@@ -188,13 +188,14 @@ impl Peer {
         }
     }
 
-    /// A snapshot has arrived at a member, or not.
+    /// Reports to Raft whether a snapshot was delivered to a member.
     pub(crate) fn on_snapshot_sent(&mut self, peer_id: PeerId, arrived: bool) {
         let status = if arrived { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
         self.raft.report_snapshot(peer_id.get(), status);
     }
 
-    /// Asks a member to take over. What it was asked may reach it late: there is no lease until that can no longer be.
+    /// Asks a member to take over leadership. The request may arrive late, so no lease is granted until it
+    /// can no longer be in flight.
     pub(crate) fn transfer_leader(&mut self, ctx: &StoreContext, to: &metapb::Peer) {
         if !self.is_leader
             || to.id() == self.peer.id()
@@ -208,7 +209,7 @@ impl Peer {
         self.raft.transfer_leader(to.id);
     }
 
-    /// Which followers lag or are silent, for the placement driver.
+    /// Updates the lists of pending and down followers that are reported to PD.
     pub(super) fn look_at_followers(&mut self, ctx: &StoreContext) {
         let now = ctx.clock.now();
         let silent = ctx.config.tick.0 * ctx.config.election_ticks as u32 * DOWN_ELECTIONS;
@@ -219,7 +220,7 @@ impl Peer {
         let mut followers = Followers::default();
         for peer in self.region.peers.iter().filter(|p| p.id() != self.peer.id()) {
             let Some(progress) = self.raft.raft.prs().get(peer.id) else { continue };
-            // The log reaches back to what it has, and it has most of it: it is on its way.
+            // A follower is pending if it needs a snapshot or lags far behind.
             if progress.matched < first.saturating_sub(1) || progress.matched + PENDING_LAG < last {
                 followers.pending.push(*peer);
             }
@@ -236,14 +237,14 @@ impl Peer {
         }
         let known = std::mem::replace(&mut *self.handle.followers.lock(), followers.clone());
         if known.pending != followers.pending || known.down.len() != followers.down.len() {
-            // Somebody waits for a member to catch up, or must replace it.
+            // Report at once: PD may be waiting for a member to catch up, or need to replace it.
             ctx.heartbeat(self.region.id());
         }
     }
 
-    /// Asks the placement driver and those who were members, after long, whether this still is one.
+    /// After a long time without a leader, asks PD and the other members whether this peer is still a member.
     pub(super) fn look_for_leader(&mut self, ctx: &StoreContext) {
-        // A learner never campaigns, so it keeps the leader that it had.
+        // A learner never campaigns, so it keeps its last known leader.
         let raft = &self.raft.raft;
         let silent = raft.election_elapsed > ctx.config.election_ticks * DOWN_ELECTIONS as usize;
         if (raft.leader_id != INVALID_ID && !silent) || !self.is_initialized() {
@@ -255,7 +256,7 @@ impl Peer {
         if now.saturating_sub(since) >= ctx.config.leaderless_max.0 {
             self.leaderless_since = None;
             let _ = ctx.pd.send(PdEvent::IsMember { region_id: self.region.id(), peer: self.peer });
-            // It does not know regions that were merged; stores that had them do.
+            // PD does not remember merged regions, but the stores that hosted them do.
             for to in self.region.peers.iter().filter(|p| p.id() != self.peer.id()) {
                 self.send_extra(ctx, *to, ExtraMessageType::MsgCheckStalePeer);
             }
@@ -263,5 +264,5 @@ impl Peer {
     }
 }
 
-/// Entries that a follower may lag behind without being reported as catching up.
+/// Number of entries by which a follower may lag before it is reported as pending.
 const PENDING_LAG: u64 = 1024;

@@ -1,4 +1,4 @@
-//! One replica of a region, on its store thread.
+//! A peer: one replica of a region, driven by its store thread.
 
 mod consistency;
 mod hibernate;
@@ -37,10 +37,10 @@ pub(crate) use self::message::{is_initial, wrap};
 pub(crate) use self::ready::{PendingReady, Unwritten};
 pub(crate) use self::unloaded::Resting;
 
-/// Entries in one message to a follower; more only if the first one is larger.
+/// Maximum size of the entries in one append message, unless a single entry is larger.
 const APPEND_SIZE_BYTES_MAX: usize = 1 << 20;
 
-/// A proposed entry, and who waits for it.
+/// A proposed entry and its callback.
 struct Proposal {
     index: u64,
     term: u64,
@@ -48,7 +48,7 @@ struct Proposal {
     callback: Callback,
 }
 
-/// Numbers that are random enough for timeouts (splitmix64).
+/// A small deterministic random number generator for timeouts (SplitMix64).
 struct Luck(u64);
 
 impl Luck {
@@ -56,7 +56,7 @@ impl Luck {
         Luck(seed)
     }
 
-    /// At least 0, less than `bound`.
+    /// Returns a number in `0..bound`.
     fn below(&mut self, bound: u64) -> u64 {
         self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let mut z = self.0;
@@ -73,58 +73,60 @@ pub(crate) struct Peer {
     peer: metapb::Peer,
     raft: RawNode<PeerStorage>,
     proposals: VecDeque<Proposal>,
-    /// Ticks since the leadership was lost under which they were made.
+    /// Ticks since the peer lost the leadership under which its pending proposals were made.
     orphaned_ticks: usize,
     reads: Reads,
     is_leader: bool,
-    /// Is in the store loop's list of peers to look at.
+    /// The peer is in the store loop's list of peers to poll.
     pub(crate) is_pending: bool,
-    /// Last index handed to the apply thread.
+    /// Last index sent to the apply thread.
     handed_to_apply: u64,
-    /// Changes of members on their way through the apply thread. Raft hears that they are applied together with what they say.
+    /// Indexes of configuration changes that are still being applied. Raft's applied index must not pass them
+    /// until it is given their results.
     members_at: VecDeque<u64>,
-    /// Where peers are that are not (or not yet) known as members: senders of messages.
+    /// Message senders that are not (yet) known as members, cached so that replies can be addressed.
     senders: Vec<metapb::Peer>,
-    /// Index and term of a snapshot that raft gets when all that was applied is on disk.
+    /// Index and term of a snapshot that is passed to Raft once all applied data is flushed.
     settling: Option<(u64, u64)>,
-    /// A snapshot is being put into the engine; raft waits.
+    /// The snapshot that is being applied to the engine. Raft is paused meanwhile.
     applying: Option<snapshot::Applying>,
-    /// No vote for so many ticks: it was found on disk at start, and another's lease may rest on what it promised before.
+    /// Ticks during which the peer must not vote. After a restart, a leader's lease may still rely on the
+    /// peer's earlier promise.
     voteless_ticks: usize,
-    /// When members were heard of last; a leader's.
+    /// Time at which each member was last heard from. Maintained by the leader.
     heard: Vec<(PeerId, Duration)>,
-    /// How far members have applied the log, as they said last.
+    /// The applied index that each member last reported.
     applied_by: Vec<(PeerId, u64)>,
-    /// No lease before: a member was asked to take over, which may still happen.
+    /// No lease is granted before this time, because a requested leader transfer may still take effect.
     lease_after: Option<Duration>,
     leaderless_since: Option<Duration>,
-    /// For election timeouts.
+    /// Randomizes election timeouts.
     luck: Luck,
     sleep: hibernate::Sleep,
     checksums: consistency::Checksums,
-    /// Waits to be merged into another region.
+    /// Set while the region is waiting to be merged into another.
     merge: Option<merge::Merge>,
-    /// Committed splits whose outcome has not come back from the apply thread.
+    /// Number of committed splits whose results have not yet returned from the apply thread.
     splits: usize,
-    /// Committed prepares of a merge whose outcome has not come back from the apply thread.
+    /// Number of committed `PrepareMerge` entries whose results have not yet returned from the apply thread.
     prepares: usize,
-    /// The region whose merge into this one is proposed, with the index of its prepare, and in which term.
+    /// The proposed merge into this region: source region ID, index of its prepare, and term of the proposal.
     merging_source: Option<(RegionId, u64, u64)>,
-    /// Its log cannot be applied here.
+    /// The log cannot be applied on this store.
     needs_snapshot: bool,
-    /// The term in which it asked for one last.
+    /// The term in which a snapshot was last requested.
     snapshot_asked_in: u64,
 }
 
 impl Peer {
-    /// A peer that another store sent a message to, and that has nothing yet.
+    /// Creates an empty peer in response to a message from another store.
     pub(crate) fn uninitialized(ctx: &StoreContext, region_id: RegionId, peer: metapb::Peer) -> Result<Self> {
         let region = Arc::new(metapb::Region { id: region_id.get(), ..Default::default() });
         let storage = PeerStorage::uninitialized(ctx.engine.clone(), ctx.raft_log.clone(), region_id)?;
         Self::build(ctx, region, peer, storage, 0, None)
     }
 
-    /// A peer as the disk has it; `applied` is the index and term of the last applied entry.
+    /// Loads a peer from disk. `applied` is the index of the last applied entry.
     pub(crate) fn load(ctx: &StoreContext, region: Arc<metapb::Region>, applied: u64) -> Result<Self> {
         let Some(peer) = ctx.own_peer(&region).copied() else {
             return Err(Error::Corruption(format!(
@@ -165,7 +167,7 @@ impl Peer {
             check_quorum: true,
             pre_vote: true,
             skip_bcast_commit: true,
-            // Raft's own batching appends entries to a message whatever comes before them: see `join_appends`.
+            // The batching in raft-rs does not check that entries are contiguous; see `join_appends`.
             batch_append: false,
             max_committed_size_per_ready: 16 << 20,
             ..Default::default()
@@ -206,18 +208,19 @@ impl Peer {
         })
     }
 
-    /// Whether it knows its region.
+    /// Returns whether the peer knows its region metadata.
     pub(crate) fn is_initialized(&self) -> bool {
         !self.region.peers.is_empty()
     }
 
-    /// Notes that it was found on disk: it may have made promises that it does not remember.
+    /// Suppresses voting after a restart, because the peer may have made lease promises that it no longer
+    /// remembers.
     pub(crate) fn set_loaded(&mut self, ctx: &StoreContext) {
-        // Counted in ticks, of which a clock that jumps makes one only.
+        // Counted in ticks, because a clock jump produces only one tick.
         self.voteless_ticks = ctx.config.election_ticks;
     }
 
-    /// Makes the peer known to readers and to its apply thread.
+    /// Registers the peer with the registry and its apply thread.
     pub(crate) fn register(&self, ctx: &StoreContext) {
         let register = ApplyMsg::Register {
             region: Arc::clone(&self.region),
@@ -232,13 +235,14 @@ impl Peer {
         self.peer.id()
     }
 
-    /// Whether nobody else votes.
+    /// Returns whether this peer is the only voter.
     pub(crate) fn is_only_voter(&self) -> bool {
         let conf = self.raft.raft.prs().conf();
         conf.voters().ids().iter().all(|id| id == self.peer.id) && conf.voters().contains(self.peer.id)
     }
 
-    /// Whether raft's clock matters: a sole voter that leads has nobody to tell and nothing to fear.
+    /// Returns whether the peer needs Raft ticks. A leader that is the only member needs neither heartbeats
+    /// nor elections.
     pub(crate) fn needs_ticks(&self) -> bool {
         let clock = self.region.peers.len() != 1 || !self.is_leader || self.is_merging();
         clock && self.applying.is_none() && !self.is_asleep()
@@ -248,7 +252,7 @@ impl Peer {
         self.voteless_ticks = self.voteless_ticks.saturating_sub(1);
         let raft = &mut self.raft.raft;
         if raft.election_elapsed == 0 {
-            // Raft's own draw cannot be repeated.
+            // The randomization in raft-rs is not reproducible from a seed.
             let ticks = ctx.config.election_ticks;
             raft.set_randomized_election_timeout(ticks + self.luck.below(ticks as u64) as usize);
         }
@@ -265,7 +269,7 @@ impl Peer {
         }
     }
 
-    /// Tries to become leader.
+    /// Starts an election.
     pub(crate) fn campaign(&mut self) {
         if self.is_applying() {
             return;
@@ -275,19 +279,19 @@ impl Peer {
         }
     }
 
-    /// Tries to become leader without asking first who would vote: nobody else can lead yet.
+    /// Starts an election without pre-vote, for a new region that cannot have a leader yet.
     pub(crate) fn campaign_first(&mut self) {
         self.raft.raft.pre_vote = false;
         self.campaign();
         self.raft.raft.pre_vote = true;
     }
 
-    /// Whether a snapshot is being put into the engine.
+    /// Returns whether a snapshot is being applied.
     pub(crate) fn is_applying(&self) -> bool {
         self.applying.is_some()
     }
 
-    /// Nobody gets an answer from this peer any more; who waits for a proposal hears of `outcome`.
+    /// Shuts the peer down. Pending proposals fail with `outcome`, and pending reads with `region_not_found`.
     pub(crate) fn end(mut self, ctx: &StoreContext, outcome: &errorpb::Error) {
         ctx.registry.end_lease(&self.handle);
         if self.is_leader {
@@ -300,7 +304,8 @@ impl Peer {
         self.reads.fail_all(&region_error::region_not_found(self.region.id()));
     }
 
-    /// Takes note of what is applied. Returns whether it should be looked at again soon.
+    /// Advances Raft's applied index and completes waiting reads. Returns whether the peer should be polled
+    /// again soon.
     pub(crate) fn on_applied(&mut self) -> bool {
         let applied = self.applied_for_raft();
         if applied > self.raft.raft.raft_log.applied {
@@ -311,8 +316,9 @@ impl Peer {
         self.raft.store().is_cached()
     }
 
-    /// Cuts the log off up to `index`, at most what is applied and (unless forced, or the log became too long) what every follower
-    /// has. Returns what the caller writes.
+    /// Truncates the log up to `index`, but not beyond the applied index. Unless forced, or a follower lags
+    /// too far, retains the entries that any follower still needs. Returns the state for the caller to
+    /// persist.
     pub(crate) fn truncate(
         &mut self,
         ctx: &StoreContext,
@@ -348,7 +354,7 @@ impl Peer {
         }
     }
 
-    /// Publishes leadership, term and leader after raft's state changed.
+    /// Publishes the role, term and leader after Raft's state has changed.
     fn on_role(&mut self, ctx: &StoreContext) {
         let leads = self.raft.raft.state == StateRole::Leader;
         let was_leader = std::mem::replace(&mut self.is_leader, leads);
@@ -377,18 +383,19 @@ impl Peer {
         }
     }
 
-    /// How long a quorum's promise not to elect another holds.
+    /// Returns the lease duration: the time for which a quorum's promise not to elect another leader holds.
     pub(crate) fn lease(config: &RaftConfig) -> Duration {
-        // Followers wait an election timeout before they vote; its first tick may come at once, and clocks may drift apart.
+        // Followers wait an election timeout before voting. Subtract one tick because the first may fire
+        // immediately, and one for clock drift.
         config.tick.0 * (config.election_ticks as u32 - 2)
     }
 
-    /// Its term.
+    /// Returns the current Raft term.
     pub(crate) fn term(&self) -> u64 {
         self.raft.raft.term
     }
 
-    /// Whether this peer leads.
+    /// Returns whether this peer is the leader.
     pub(crate) fn is_leader(&self) -> bool {
         self.is_leader
     }

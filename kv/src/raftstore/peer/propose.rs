@@ -1,4 +1,4 @@
-//! Proposals: an entry is appended to the leader's log, its callback waits until the entry is applied.
+//! Proposals: the leader appends an entry to its log and holds the callback until the entry is applied.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use crate::raftstore::messages::Callback;
 use crate::raftstore::region_error;
 
 impl Peer {
-    /// Appends an entry. Whether the region's epoch still matches is checked when the entry is applied.
+    /// Proposes an entry. The region epoch is checked again when the entry is applied.
     pub(crate) fn propose(&mut self, ctx: &StoreContext, term: u64, data: Vec<u8>, callback: Callback) {
         if !self.is_leader {
             let leader = self.published().leader;
@@ -17,7 +17,7 @@ impl Peer {
             return;
         }
         if term != self.raft.raft.term {
-            // Checked under another leadership: locks held in memory then may be gone now.
+            // The request was validated in another term, so in-memory locks held then may be lost.
             callback.fail(region_error::stale_command());
             return;
         }
@@ -36,15 +36,16 @@ impl Peer {
         }
         metrics::PROPOSALS.inc();
         if matches!(callback, Callback::Admin(_)) {
-            // The others need not wait for the next heartbeat to hear that it is committed.
+            // Broadcast the commit at once, so that followers need not wait for the next heartbeat.
             self.raft.skip_bcast_commit(false);
         }
         let index = self.raft.raft.raft_log.last_index();
         self.proposals.push_back(Proposal { index, term, at: ctx.clock.now(), callback });
     }
 
-    /// Once each tick. After a lost leadership the log of the next leader tells what became of proposals; where none is elected nobody
-    /// can wait for that: who waits holds latches, and room for other regions' proposals.
+    /// Called on every tick. After leadership is lost, the next leader's log determines the outcome of
+    /// pending proposals. If no leader is elected in time, they fail as undetermined, because their callers
+    /// hold latches and proposal permits.
     pub(super) fn forsake_proposals(&mut self, ctx: &StoreContext) {
         if self.is_leader || self.proposals.is_empty() {
             self.orphaned_ticks = 0;
@@ -58,8 +59,8 @@ impl Peer {
         }
     }
 
-    /// A snapshot covers the proposals up to `index`: whether they are in it is not known. Those behind it of earlier terms were
-    /// overwritten.
+    /// Fails proposals superseded by a snapshot. Those up to `index` may or may not be included in it; later
+    /// ones from earlier terms were overwritten.
     pub(super) fn fail_proposals_before(&mut self, index: u64, term: u64) {
         while let Some(proposal) = self.proposals.pop_front_if(|p| p.index <= index || p.term < term) {
             let outcome = if proposal.index <= index {
@@ -71,7 +72,8 @@ impl Peer {
         }
     }
 
-    /// The callbacks of committed entries, given in order. Proposals that were overwritten by another leader's entries fail.
+    /// Takes the callbacks of the committed `entries`, which are in log order, and returns them with the time
+    /// of the newest matching proposal. Proposals that another leader overwrote fail.
     pub(super) fn take_callbacks(
         &mut self,
         entries: &[raft::eraftpb::Entry],

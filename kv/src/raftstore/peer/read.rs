@@ -1,4 +1,4 @@
-//! Reads that need the leadership confirmed: by a round of heartbeats, then they wait until the read index is applied.
+//! Read index: confirms leadership with a round of heartbeats, then waits until the read index is applied.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use crate::raftstore::messages::ReadCallback;
 use crate::raftstore::region_error;
 use crate::raftstore::storage::peer_storage::PeerStorage;
 
-/// Ticks after which an unanswered round is asked again.
+/// Ticks after which an unanswered read index request is resent.
 const RETRY_TICKS: u32 = 4;
 
 struct Round {
@@ -20,36 +20,36 @@ struct Round {
     callbacks: Vec<ReadCallback>,
 }
 
-/// Reads on their way.
+/// The pending reads of a peer.
 #[derive(Default)]
 pub(super) struct Reads {
-    /// Not asked yet: the leader has committed nothing in its term.
+    /// Reads not yet sent to Raft. They wait here while the leader has committed nothing in its term.
     queued: Vec<(Duration, ReadCallback)>,
-    /// Asked, in order.
+    /// Requests awaiting confirmation, in order.
     rounds: VecDeque<Round>,
-    /// Confirmed: read once this index is applied.
+    /// Confirmed reads, each waiting for its index to be applied.
     confirmed: Vec<(u64, ReadCallback)>,
     last_id: u64,
     ticks: u32,
 }
 
 impl Reads {
-    /// Whether nobody waits.
+    /// Returns whether no reads are pending.
     pub(super) fn is_empty(&self) -> bool {
         self.queued.is_empty() && self.rounds.is_empty() && self.confirmed.is_empty()
     }
 
-    /// The number of the last round.
+    /// Returns the ID of the last request.
     pub(super) fn last_id(&self) -> u64 {
         self.last_id
     }
 
-    /// Goes on behind the rounds up to `last_id`.
+    /// Continues numbering requests after `last_id`.
     pub(super) fn resume_at(&mut self, last_id: u64) {
         self.last_id = last_id;
     }
 
-    /// Calls those whose index is applied.
+    /// Completes the reads whose index is applied.
     pub(super) fn finish(&mut self, applied: u64) {
         let mut i = 0;
         while i < self.confirmed.len() {
@@ -62,7 +62,7 @@ impl Reads {
         }
     }
 
-    /// No read will be served any more.
+    /// Fails all pending reads.
     pub(super) fn fail_all(&mut self, error: &rutile_proto::errorpb::Error) {
         let rounds = self.rounds.drain(..).flat_map(|r| r.callbacks);
         let confirmed = self.confirmed.drain(..).map(|(_, c)| c);
@@ -70,7 +70,7 @@ impl Reads {
         all.for_each(|callback| callback(Err(error.clone())));
     }
 
-    /// Raft messages can be lost; asks again after a while.
+    /// Periodically resends in-flight requests, because Raft messages can be lost.
     pub(super) fn retry(&mut self, raft: &mut RawNode<PeerStorage>) {
         self.ticks += 1;
         if self.ticks < RETRY_TICKS {
@@ -84,7 +84,8 @@ impl Reads {
 }
 
 impl Peer {
-    /// Confirms the leadership (as a follower: asks the leader to) and calls back when the peer may be read.
+    /// Confirms leadership (a follower asks the leader to do so) and invokes the callback when the read may
+    /// be served.
     pub(crate) fn read_index(&mut self, at: Duration, callback: ReadCallback) {
         if self.is_merging() {
             callback(Err(region_error::merging(self.region.id())));
@@ -98,13 +99,13 @@ impl Peer {
         self.reads.queued.push((at, callback));
     }
 
-    /// Calls back once an index is applied.
+    /// Invokes the callback once `index` is applied.
     pub(crate) fn await_applied(&mut self, index: u64, callback: ReadCallback) {
         self.reads.confirmed.push((index, callback));
         self.finish_reads();
     }
 
-    /// Asks for all queued reads at once, as soon as the leader has committed an entry of its term.
+    /// Sends one read index request for all queued reads, once the leader has committed an entry in its term.
     pub(super) fn ask_queued_reads(&mut self) {
         if self.reads.queued.is_empty() || (self.is_leader && !self.raft.raft.commit_to_current_term()) {
             return;
@@ -121,7 +122,7 @@ impl Peer {
         self.raft.read_index(id.to_be_bytes().to_vec());
     }
 
-    /// A quorum has followed this leader since `at`.
+    /// Extends the lease after a quorum acknowledged this leader at or after `at`.
     pub(super) fn extend_lease(&mut self, ctx: &StoreContext, at: Duration) {
         if !self.is_leader
             || self.is_merging()
@@ -138,7 +139,7 @@ impl Peer {
         ctx.registry.extend_lease(&self.handle, at, Peer::lease(&ctx.config));
     }
 
-    /// Rounds that raft confirmed; they extend the lease.
+    /// Handles read index requests confirmed by Raft, which also extend the lease.
     pub(super) fn on_read_states(&mut self, ctx: &StoreContext, states: Vec<ReadState>) {
         for state in states {
             let Ok(id) = state.request_ctx[..].try_into().map(u64::from_be_bytes) else { continue };
@@ -151,7 +152,7 @@ impl Peer {
         self.finish_reads();
     }
 
-    /// Calls the reads whose index is applied, and asks to be woken for the next one.
+    /// Completes the reads whose index is applied, and requests a notification for the next one.
     pub(super) fn finish_reads(&mut self) {
         if self.splits > 0 {
             return;
@@ -159,14 +160,14 @@ impl Peer {
         loop {
             self.reads.finish(self.handle.applied_index());
             match self.reads.confirmed.iter().map(|(index, _)| *index).min() {
-                // Applied just now, before the wish could be noted.
+                // The index was applied before the request was registered.
                 Some(next) if !self.handle.want_notice(next) => {}
                 _ => return,
             }
         }
     }
 
-    /// Reads cannot be served any more.
+    /// Fails unconfirmed reads with `not_leader`. Confirmed reads remain valid.
     pub(super) fn fail_reads(&mut self) {
         let reads = std::mem::take(&mut self.reads);
         self.reads.last_id = reads.last_id;

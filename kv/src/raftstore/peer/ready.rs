@@ -1,5 +1,5 @@
-//! Raft's work of one round: persist, send, apply, in that order; a leader sends while it persists, and what an earlier round
-//! has persisted is applied without waiting for this one.
+//! Handling of a Raft `Ready`: persist, send, apply, in that order. A leader sends while it persists, and
+//! entries persisted in an earlier round are applied without waiting for the current one.
 
 use raft::Ready;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
@@ -13,32 +13,33 @@ use crate::raftstore::context::StoreContext;
 use crate::raftstore::messages::Callback;
 use crate::raftstore::messages::SnapshotTask;
 
-/// What remains to be done for a peer after the round's write.
+/// The work that remains for a peer after the round's log write.
 pub(crate) struct PendingReady {
     pub(crate) region_id: RegionId,
     ready: Ready,
     snapshot: Option<SnapshotTask>,
-    /// It leads, and followers are to answer to its new entries.
+    /// The peer is a leader whose followers must acknowledge its new entries.
     pub(crate) replicates: bool,
 }
 
 impl PendingReady {
-    /// Whether the peer can go on before it is written.
+    /// Returns whether the peer can advance before the write completes.
     pub(crate) fn is_plain(&self) -> bool {
         self.snapshot.is_none()
     }
 }
 
-/// A round of a peer that has gone on, until it is on disk.
+/// A `Ready` that the peer has advanced past but that is not yet persisted.
 pub(crate) struct Unwritten {
     pub(crate) region_id: RegionId,
     number: u64,
-    /// They promise that it is.
+    /// Messages that may only be sent once the `Ready` is persisted.
     messages: Vec<Message>,
 }
 
 impl Peer {
-    /// Puts what must be persisted into the round's batch. Returns what to finish afterwards, and whether it needs a sync.
+    /// Adds the state to persist to the round's batch. Returns the remaining work and whether a sync is
+    /// required.
     pub(crate) fn begin_ready(
         &mut self,
         ctx: &StoreContext,
@@ -66,7 +67,7 @@ impl Peer {
         }
         let snapshot = self.persist_snapshot(ctx, batch, &ready)?;
         if snapshot.is_none() {
-            // Raft gives only those that are in this store's log on disk.
+            // Raft only returns committed entries that are already persisted locally.
             self.hand_to_apply(ctx, ready.take_committed_entries());
         }
         let entries = ready.take_entries();
@@ -82,7 +83,7 @@ impl Peer {
         Ok(Some((PendingReady { region_id: self.region.id(), ready, snapshot, replicates }, sync)))
     }
 
-    /// Goes on while the round is being written.
+    /// Advances Raft while the round is written asynchronously.
     pub(crate) fn go_on(&mut self, ctx: &StoreContext, pending: PendingReady) -> Unwritten {
         assert!(pending.is_plain(), "region {} takes a snapshot while its log is written", self.region.id());
         let mut ready = pending.ready;
@@ -95,14 +96,14 @@ impl Peer {
         Unwritten { region_id: self.region.id(), number, messages }
     }
 
-    /// That round is on disk.
+    /// Completes a `Ready` that has been persisted.
     pub(crate) fn on_written(&mut self, ctx: &StoreContext, written: Unwritten) {
         self.raft.on_persist_ready(written.number);
         self.send(ctx, written.messages);
     }
 
-    /// After the round's write: what was waiting for the disk is sent, what is committed goes to the apply thread.
-    /// Returns whether raft has more to do.
+    /// Completes a `Ready` after the round's write: sends the messages that waited for it and passes
+    /// committed entries to the apply thread. Returns whether Raft has more work.
     pub(crate) fn finish_ready(&mut self, ctx: &StoreContext, pending: PendingReady) -> bool {
         let mut ready = pending.ready;
         self.send(ctx, ready.take_persisted_messages());
@@ -145,7 +146,7 @@ impl Peer {
         }
         let members = entries.iter().filter(|e| e.get_entry_type() != EntryType::EntryNormal);
         self.members_at.extend(members.map(|e| e.index));
-        edge!("raftstore::apply::before_send");
+        crash_point!("raftstore::apply::before_send");
         let queued = Some(ctx.backlog.add(&entries));
         let at = std::time::Instant::now();
         let task = ApplyTask { region_id: self.region.id(), entries, callbacks, at, queued };
@@ -154,7 +155,7 @@ impl Peer {
 
     fn send(&mut self, ctx: &StoreContext, messages: Vec<Message>) {
         for message in join_appends(messages) {
-            edge!("raftstore::send::before");
+            crash_point!("raftstore::send::before");
             let (kind, to) = (message.get_msg_type(), message.to);
             let Some(message) = self.to_raft_message(&message) else { continue };
             metrics::RAFT_MESSAGES_SENT.inc();
@@ -167,10 +168,10 @@ impl Peer {
     }
 }
 
-/// Makes one message of appends to the same peer that continue one another, as many proposals of one round make them.
+/// Coalesces contiguous appends to the same peer, which many proposals in one round produce.
 fn join_appends(messages: Vec<Message>) -> Vec<Message> {
     let mut joined: Vec<Message> = Vec::with_capacity(messages.len());
-    // Where the last message to each peer is, and the size of its entries.
+    // For each peer: the position of its last message and the size of that message's entries.
     let mut last: Vec<(u64, usize, usize)> = Vec::new();
     for mut message in messages {
         let size: usize = message.entries.iter().map(|e| e.data.len() + e.context.len()).sum();
@@ -195,7 +196,7 @@ fn join_appends(messages: Vec<Message>) -> Vec<Message> {
     joined
 }
 
-/// Whether an append begins exactly where another ends.
+/// Returns whether the append `after` starts exactly where `before` ends.
 fn continues(before: &Message, after: &Message) -> bool {
     let appends = |m: &Message| m.get_msg_type() == MessageType::MsgAppend;
     let (end, term) = match before.entries.last() {
@@ -236,7 +237,8 @@ mod tests {
         ];
         let joined = join_appends(rounds);
         assert_eq!(shape(&joined), [(2, 5, 7, vec![6, 7]), (3, 4, 6, vec![5, 6, 7])]);
-        // The follower refused, and gets earlier entries: behind an empty message they would be taken for later ones.
+        // The follower rejected an append and is sent earlier entries. Joined to the empty message, they
+        // would appear at the wrong index.
         let back = vec![append(2, 20, 9, &[]), append(2, 18, 9, &[(19, 9), (20, 9)])];
         assert_eq!(shape(&join_appends(back)), [(2, 20, 20, vec![]), (2, 18, 18, vec![19, 20])]);
         let other_term = vec![append(2, 5, 8, &[(6, 8)]), append(2, 6, 9, &[(7, 9)])];

@@ -1,4 +1,5 @@
-//! A follower takes over a snapshot: noted in the raft log, put into the engine by another thread, then served.
+//! Snapshot handling on a follower: the snapshot is recorded in the Raft log, applied to the engine by the
+//! region worker, and then served.
 
 use std::sync::Arc;
 
@@ -18,7 +19,7 @@ use crate::raftstore::messages::{RegionTask, SnapshotTask, StoreMsg};
 use crate::raftstore::registry::RegionHandle;
 use crate::raftstore::storage::snapshot::SnapshotFiles;
 
-/// Entries that a leader looks through for what a member may be unable to apply.
+/// Maximum number of entries that a leader scans for commands that a member may be unable to apply.
 const UNAPPLIED_MAX: u64 = 1024;
 
 fn index_and_term(message: &Message) -> (u64, u64) {
@@ -26,18 +27,19 @@ fn index_and_term(message: &Message) -> (u64, u64) {
     (metadata.index, metadata.term)
 }
 
-/// A snapshot on its way into the engine.
+/// A snapshot that is being applied to the engine.
 pub(super) struct Applying {
     region: Arc<metapb::Region>,
     index: u64,
     term: u64,
-    /// Entries behind the snapshot that are committed already.
+    /// Entries after the snapshot that are already committed.
     committed: Vec<Entry>,
 }
 
 impl Peer {
-    /// Makes ready for a received snapshot, if its range is free here: all that was ever applied to the range must be on disk before the
-    /// snapshot is noted there, or a restart would apply it again on top of the snapshot. Files that raft will not want are removed.
+    /// Prepares for a received snapshot if its range is free on this store, and deletes its files otherwise.
+    /// Everything applied to the range must be flushed before the snapshot is recorded, or a restart would
+    /// replay it on top of the snapshot.
     pub(crate) fn step_snapshot(&mut self, ctx: &StoreContext, from: &metapb::Peer, message: Message) {
         let id @ (index, term) = index_and_term(&message);
         let data = RaftSnapshotData::decode(&message.get_snapshot().data[..]).unwrap_or_default();
@@ -48,12 +50,12 @@ impl Peer {
         if validate::fault(&message, raft.term, raft.raft_log.last_index()).is_some()
             || files.of(&data).is_err()
         {
-            tracing::debug!(%region_id, store_id = %from.store_id(), index, "a snapshot that is of no use");
+            tracing::debug!(%region_id, store_id = %from.store_id(), index, "ignoring an unusable snapshot");
             return;
         }
         let under_way = self.snapshot_under_way();
         if under_way == Some(id) {
-            // It has come twice: its files are needed.
+            // A duplicate of the snapshot in progress, whose files are still needed.
             return;
         }
         if under_way.is_some() || !ctx.registry.reserve(region_id, &region.start_key, &region.end_key) {
@@ -68,16 +70,16 @@ impl Peer {
         let _ = ctx.region_tasks.send(task);
     }
 
-    /// Index and term of the snapshot that is being taken over.
+    /// Returns the index and term of the snapshot in progress.
     fn snapshot_under_way(&self) -> Option<(u64, u64)> {
         let noted = self.raft.snap().filter(|s| !s.is_empty());
         let noted = noted.map(|s| (s.get_metadata().index, s.get_metadata().term));
         self.settling.or(noted).or_else(|| self.applying.as_ref().map(|a| (a.index, a.term)))
     }
 
-    /// Ends what stands in the way of a snapshot and was merged away.
+    /// Destroys local peers that overlap a snapshot and that other stores have already merged.
     fn free_range(&self, ctx: &StoreContext, region: &metapb::Region) {
-        // What is on its way through the apply thread could take them over meanwhile.
+        // Entries that are still being applied could commit the merge locally in the meantime.
         let settled = self.needs_snapshot || self.handle.applied_index() == self.handed_to_apply;
         let version = region.region_epoch.unwrap_or_default().version;
         for (merged_id, merged) in ctx.registry.merged_in(&region.start_key, &region.end_key) {
@@ -90,7 +92,7 @@ impl Peer {
         }
     }
 
-    /// All that was applied is on disk: raft may have the snapshot.
+    /// Passes the snapshot to Raft once all applied data is flushed.
     pub(crate) fn step_settled(&mut self, ctx: &StoreContext, from: &metapb::Peer, message: Message) {
         let (index, term) = index_and_term(&message);
         self.settling = None;
@@ -102,13 +104,13 @@ impl Peer {
         }
     }
 
-    /// As the leader: whether a member has entries before it that it may be unable to apply.
+    /// On the leader: returns whether a member has unapplied entries that it may be unable to apply.
     pub(super) fn may_need_snapshot(&self, member: &metapb::Peer) -> bool {
         let applied = match self.applied_by.iter().find(|(id, _)| *id == member.id()) {
             _ if member.id() == self.peer.id() => self.handle.applied_index(),
-            // All have applied everything before they fall asleep.
+            // All members apply the whole log before hibernating.
             _ if self.is_asleep() => return false,
-            // Stores of release 0.1 do not tell.
+            // Stores of release 0.1 do not report an applied index.
             Some((_, 0)) => return false,
             Some((_, index)) => *index,
             None => return true,
@@ -122,7 +124,8 @@ impl Peer {
             .map_or(true, |left| left.iter().any(may_stop))
     }
 
-    /// Who asks for a snapshot refuses all appends; but the leader can make none before it knows that these entries are committed.
+    /// Acknowledges the persisted log again. A peer that requests a snapshot rejects all appends, but the
+    /// leader cannot create one until it knows that these entries are committed.
     fn acknowledge_again(&mut self) {
         let raft = &mut self.raft.raft;
         let index = raft.raft_log.persisted;
@@ -139,13 +142,14 @@ impl Peer {
         }
     }
 
-    /// An entry cannot be applied here.
+    /// Marks the log as impossible to apply on this store.
     pub(crate) fn need_snapshot(&mut self) {
         self.needs_snapshot = true;
         self.wake();
     }
 
-    /// From time to time, while the log cannot be applied: a follower asks its leader, a leader lets another lead.
+    /// Called on every tick while the log cannot be applied. A follower requests a snapshot; a leader
+    /// transfers its leadership.
     pub(super) fn ask_for_snapshot(&mut self, ctx: &StoreContext) {
         if !self.needs_snapshot || self.is_applying() {
             return;
@@ -153,12 +157,13 @@ impl Peer {
         if !self.is_leader {
             let term = self.raft.raft.term;
             if std::mem::replace(&mut self.snapshot_asked_in, term) != term {
-                // Who waits for a snapshot takes no entries, of which a new leader may need one to be committed before it can make any.
+                // A peer waiting for a snapshot accepts no entries, but a new leader may need to commit one
+                // before it can create a snapshot.
                 self.raft.raft.pending_request_snapshot = raft::INVALID_INDEX;
             }
             self.acknowledge_again();
             if let Err(error) = self.raft.request_snapshot() {
-                tracing::debug!(region_id = %self.region.id(), %error, "no snapshot could be asked for");
+                tracing::debug!(region_id = %self.region.id(), %error, "failed to request a snapshot");
             }
             return;
         }
@@ -171,13 +176,13 @@ impl Peer {
         };
         let others: Vec<_> = self.region.peers.iter().filter(can_lead).copied().collect();
         if !others.is_empty() && raft.lead_transferee.is_none() {
-            // Not always the same: it may need a snapshot, too.
+            // Choose at random, because the target may need a snapshot too.
             let to = others[self.luck.below(others.len() as u64) as usize];
             self.transfer_leader(ctx, &to);
         }
     }
 
-    /// Notes a snapshot in the round's batch: from then on a restart goes on with it.
+    /// Records a snapshot in the round's batch, so that a restart resumes applying it.
     pub(super) fn persist_snapshot(
         &mut self,
         ctx: &StoreContext,
@@ -202,12 +207,13 @@ impl Peer {
         Ok(Some(SnapshotTask { region_id, data, index, term, old: None }))
     }
 
-    /// The snapshot is noted on disk: the region is not served until its data is in the engine.
+    /// Starts applying a snapshot that is recorded on disk. The region is not served until its data is in the
+    /// engine.
     pub(super) fn begin_snapshot(&mut self, ctx: &StoreContext, task: SnapshotTask, committed: Vec<Entry>) {
         let region = Arc::new(task.data.region.clone().unwrap_or_default());
         self.applying = Some(Applying { region, index: task.index, term: task.term, committed });
         if self.is_initialized() {
-            // The old range stays ours until it is cleared.
+            // Reserve the old range until it is cleared.
             let old = Arc::clone(&self.region);
             ctx.registry.remove(&self.handle);
             ctx.registry.reserve(old.id(), &old.start_key, &old.end_key);
@@ -218,7 +224,7 @@ impl Peer {
         let _ = ctx.applier_of(self.region.id()).send(ApplyMsg::Snapshot(task));
     }
 
-    /// The data is in the engine: the peer goes on from there.
+    /// Resumes the peer after the snapshot's data is in the engine.
     pub(crate) fn finish_snapshot(&mut self, ctx: &StoreContext) {
         let Some(Applying { region, index, term, committed }) = self.applying.take() else { return };
         let Some(peer) = ctx.own_peer(&region).copied() else { return };
@@ -236,7 +242,8 @@ impl Peer {
         self.hand_to_apply(ctx, committed);
     }
 
-    /// Up to where raft may believe that entries are applied.
+    /// Returns the applied index to report to Raft, which stays below any configuration change that Raft has
+    /// not yet applied.
     pub(super) fn applied_for_raft(&self) -> u64 {
         let applied = self.handle.applied_index();
         self.members_at.front().map_or(applied, |at| applied.min(at - 1))

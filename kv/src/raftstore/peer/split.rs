@@ -1,4 +1,4 @@
-//! The split of a region, after it was applied.
+//! The peer's handling of committed and applied splits.
 
 use std::sync::Arc;
 
@@ -10,7 +10,8 @@ use crate::raftstore::command;
 use crate::raftstore::context::StoreContext;
 
 impl Peer {
-    /// Takes over the original region's new range and epoch, and publishes them. A snapshot that is on its way in says it, too.
+    /// Adopts and publishes the original region's new range and epoch, unless a snapshot in progress
+    /// supersedes them.
     pub(crate) fn on_split(&mut self, ctx: &StoreContext, region: Arc<metapb::Region>) {
         assert!(
             region.id() == self.region.id(),
@@ -24,19 +25,19 @@ impl Peer {
         }
         self.region = region;
         ctx.registry.publish(&self.handle, self.published());
-        // The pieces are about equal; the next check measures them.
+        // Assume an even split; the next split check measures the size.
         let size = self.handle.approximate_size.load(std::sync::atomic::Ordering::Relaxed);
         self.handle.approximate_size.store(size / 2, std::sync::atomic::Ordering::Relaxed);
         ctx.heartbeat(self.region.id());
     }
 
-    /// This thread has heard what became of a split.
+    /// Records that the result of a committed split has arrived.
     pub(crate) fn end_split(&mut self) {
         self.splits = self.splits.saturating_sub(1);
     }
 
-    /// Counts splits that are committed: from now on another store may lead a piece and write to it, while this peer still has the whole
-    /// range. Nothing that is read here counts as confirmed until the smaller range is published.
+    /// Counts committed splits. From now on another store may lead and write to a new region while this peer
+    /// still has the whole range, so no read is confirmed until the smaller range is published.
     pub(super) fn note_splits(&mut self, entries: &[Entry]) {
         self.splits += entries.iter().filter(|e| e.data.first() == Some(&command::KIND_SPLIT)).count();
     }

@@ -1,7 +1,8 @@
-//! Rest: of a peer in which nothing happens only what cannot be read elsewhere is kept.
+//! Unloading of idle peers: only the state that cannot be read from elsewhere stays in memory.
 //!
-//! Everything is applied, nobody waits and the log's end is what all members have: so raft's state is made again from a few numbers
-//! when the peer is needed. A sleeping peer of several members rests, and so does a sole voter that has led for a while without work.
+//! When everything is applied, no request is pending and all members have the whole log, Raft's state can be
+//! rebuilt from a few numbers. This applies to hibernating peers, and to the leader of a single-member region
+//! that has been idle for a while.
 
 use std::sync::Arc;
 
@@ -17,7 +18,7 @@ use crate::raftstore::context::StoreContext;
 use crate::raftstore::registry::RegionHandle;
 use crate::raftstore::storage::peer_storage::{LogEnd, PeerStorage};
 
-/// A resting peer.
+/// The compact state of an unloaded peer.
 pub(crate) struct Resting {
     handle: Arc<RegionHandle>,
     term: u64,
@@ -26,13 +27,14 @@ pub(crate) struct Resting {
     last_index: u64,
     last_term: u64,
     truncated: RaftTruncatedState,
-    /// Answers to older rounds may still be on their way: their numbers are never used again.
+    /// ID of the last read index request. IDs are never reused, because old responses may still be in flight.
     last_read_id: u64,
     asleep: bool,
 }
 
 impl Resting {
-    /// Whether it follows a leader on this store, which it must not wait for in its sleep when the store is gone.
+    /// Returns whether the peer follows a leader on the given store, and so must wake if that store is
+    /// unreachable.
     pub(crate) fn follows(&self, store_id: StoreId) -> bool {
         let region = Arc::clone(&self.handle.published().region);
         let leads_there = |p: &metapb::Peer| p.id() == self.leader_id && p.store_id() == store_id;
@@ -41,7 +43,7 @@ impl Resting {
 }
 
 impl Peer {
-    /// What is left of a peer that has nothing to do; `None` when it must stay as it is.
+    /// Returns the compact state of an idle peer, or `None` if it must stay loaded.
     pub(crate) fn rest(&self, ctx: &StoreContext) -> Option<Resting> {
         let raft = &self.raft.raft;
         let settled = match raft.state {
@@ -78,12 +80,12 @@ impl Peer {
         })
     }
 
-    /// Whether nobody else is a member: there is nobody to ask before it rests.
+    /// Returns whether this peer is the only member, and so can be unloaded without hibernating first.
     pub(super) fn is_only_member(&self) -> bool {
         self.region.peers.len() == 1
     }
 
-    /// The peer that rested.
+    /// Rebuilds a peer from its unloaded state.
     pub(crate) fn resume(ctx: &StoreContext, resting: &Resting) -> Result<Self> {
         let Resting { handle, last_index, last_term, .. } = resting;
         let region = Arc::clone(&handle.published().region);
@@ -110,7 +112,8 @@ impl Peer {
         Ok(this)
     }
 
-    /// Raft begins as a follower that knows nobody; nothing of the term is lost, so it goes on as what it was.
+    /// Restores the peer's role. Raft starts as a follower without a leader, but no state of the term was
+    /// lost, so the peer can continue as before.
     fn resume_role(&mut self, resting: &Resting) {
         let raft = &mut self.raft.raft;
         raft.become_follower(resting.term, resting.leader_id.get());
@@ -124,13 +127,13 @@ impl Peer {
             }
             self.is_leader = true;
         }
-        // The role is no news.
+        // Discard the `Ready` for the role change, which is not a real transition.
         if self.raft.has_ready() {
             let ready = self.raft.ready();
             let nothing = ready.entries().is_empty() && ready.hs().is_none() && ready.messages().is_empty();
-            assert!(nothing, "region {} wakes up with something to do", self.region.id());
+            assert!(nothing, "region {} has pending work after reloading", self.region.id());
             let light = self.raft.advance_append(ready);
-            assert!(light.committed_entries().is_empty(), "region {} applies in its sleep", self.region.id());
+            assert!(light.committed_entries().is_empty(), "region {} committed entries while unloaded", self.region.id());
         }
     }
 }

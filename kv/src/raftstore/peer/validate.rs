@@ -1,5 +1,5 @@
-//! Whether raft may have a message. It takes for granted what its peers keep to, and panics otherwise: a sender that is broken, or is none
-//! of ours, must not stop this store.
+//! Validation of incoming Raft messages. raft-rs trusts its peers and panics on protocol violations, but a
+//! faulty or foreign sender must not crash this store.
 
 use prost::Message as _;
 use raft::eraftpb::{ConfChangeV2, Entry, EntryType, Message, MessageType};
@@ -8,33 +8,34 @@ use rutile_proto::raft_serverpb::RaftSnapshotData;
 use crate::raftstore::command::{self, Command, MembersCommand};
 use crate::raftstore::region::conf_state;
 
-/// Terms that a peer may have missed.
+/// Maximum number of terms that a peer may have missed.
 const TERMS_MISSED_MAX: u64 = 1 << 32;
 
-/// What is wrong with a message, for a peer in `term` whose log ends at `last_index`.
+/// Returns why a message is invalid for a peer in `term` whose log ends at `last_index`, or `None` if it is
+/// valid.
 pub(super) fn fault(message: &Message, term: u64, last_index: u64) -> Option<&'static str> {
     let kind = message.get_msg_type();
-    // What has no term is taken for a message of this very peer.
+    // raft-rs treats a message without a term as a local message.
     if (message.term == 0) != (kind == MessageType::MsgReadIndex) || message.term > term + TERMS_MISSED_MAX {
-        return Some("an impossible term");
+        return Some("invalid term");
     }
     if message.index.max(message.commit).max(message.reject_hint) >= u64::MAX / 2 {
-        return Some("an impossible index");
+        return Some("invalid index");
     }
     match kind {
         MessageType::MsgAppend => append_fault(message),
-        // Of an earlier term it is only late.
+        // A heartbeat from an earlier term is merely late.
         MessageType::MsgHeartbeat if message.term >= term && message.commit > last_index => {
-            Some("committed what is not in the log")
+            Some("commit index is beyond the last index")
         }
         MessageType::MsgAppendResponse
             if message.term == term && !message.reject && message.index > last_index =>
         {
-            Some("has what is not in the log")
+            Some("acknowledged index is beyond the last index")
         }
         MessageType::MsgSnapshot => snapshot_fault(message),
         MessageType::MsgReadIndex | MessageType::MsgReadIndexResp if message.entries.len() != 1 => {
-            Some("a read without its number")
+            Some("read index message without a request ID")
         }
         MessageType::MsgHeartbeat
         | MessageType::MsgAppendResponse
@@ -46,29 +47,29 @@ pub(super) fn fault(message: &Message, term: u64, last_index: u64) -> Option<&'s
         | MessageType::MsgTimeoutNow
         | MessageType::MsgReadIndex
         | MessageType::MsgReadIndexResp => None,
-        // Proposals and what a peer tells itself.
-        _ => Some("not of a kind that is sent"),
+        // Proposals and local messages.
+        _ => Some("unexpected message type"),
     }
 }
 
 fn append_fault(message: &Message) -> Option<&'static str> {
     let (mut index, mut term) = (message.index, message.log_term);
     if (index == 0) != (term == 0) {
-        return Some("entries behind none");
+        return Some("inconsistent previous index and term");
     }
     for entry in &message.entries {
         if entry.index != index + 1 || entry.term < term || entry.term > message.term {
             return Some("entries out of order");
         }
         if !is_understood(entry) {
-            return Some("an entry that nobody understands");
+            return Some("undecodable entry");
         }
         (index, term) = (entry.index, entry.term);
     }
     None
 }
 
-/// Whether the entry can be applied; once it is committed, it has to be.
+/// Returns whether the entry can be decoded. Once it is committed, it must be applied.
 fn is_understood(entry: &Entry) -> bool {
     match entry.get_entry_type() {
         EntryType::EntryNormal => match command::decode(&entry.data) {
@@ -93,7 +94,7 @@ fn snapshot_fault(message: &Message) -> Option<&'static str> {
         Some(members) if is_whole && members == *metadata.get_conf_state() && !members.voters.is_empty() => {
             None
         }
-        _ => Some("a snapshot that contradicts itself"),
+        _ => Some("inconsistent snapshot metadata"),
     }
 }
 

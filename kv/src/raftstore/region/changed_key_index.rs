@@ -1,7 +1,10 @@
-//! Which keys of a region were committed lately, so that who follows its changes (a continuous backup, a copy of a table) need not look at the others.
+//! Change journal: an in-memory index of a region's recently committed keys, so that incremental readers
+//! (continuous backup, table copy) can skip unchanged keys.
 //!
-//! Invariant: every version after `complete_after` that can be seen has its key here. A journal is begun, and then given a fresh timestamp: what was
-//! applied before it began was committed no later than that. Whatever is not a plain write ends it, and so does a lack of room or of readers.
+//! Invariant: the key of every visible version newer than `complete_after` is in the journal. A journal is
+//! first created and then opened with a fresh timestamp, so everything applied before its creation was
+//! committed at or before that timestamp. It is invalidated by any command other than a plain write, by
+//! exceeding the memory quota, or by going unread.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -10,18 +13,18 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use parking_lot::Mutex;
 use rutile_proto::ids::Timestamp;
 
-/// All journals of a process.
+/// Memory quota for all journals in the process.
 const BYTES_MAX: usize = 256 << 20;
-/// Of a key's place in the tree, about.
+/// Approximate memory overhead per key.
 const PLACE_BYTES: usize = 64;
-/// For a reader that is behind another.
+/// How long keys are retained after being read, for readers that lag behind.
 const KEPT_MS: u64 = 30_000;
-/// Nobody has asked for what is so old: nobody will.
+/// A journal whose oldest changes have gone unread for this long is invalidated.
 const UNASKED_MS: u64 = 600_000;
 
 static BYTES: AtomicUsize = AtomicUsize::new(0);
 
-/// The keys, in PD form, with their last commits.
+/// Maps each recently committed encoded key to its latest commit timestamp.
 #[derive(Debug, Default)]
 pub struct Journal(Mutex<State>);
 
@@ -52,12 +55,12 @@ impl Drop for State {
 }
 
 impl Journal {
-    /// Whether it waits for [`Journal::open`].
+    /// Returns whether the journal still needs to be opened with `open`.
     pub fn is_new(&self) -> bool {
         self.0.lock().complete_after.is_none()
     }
 
-    /// Gives it a timestamp that was taken after it had begun.
+    /// Opens the journal with a timestamp that was allocated after the journal was created.
     pub fn open(&self, fresh: Timestamp) {
         self.0.lock().complete_after.get_or_insert(fresh);
     }
@@ -70,7 +73,7 @@ impl Journal {
         self.0.lock().end();
     }
 
-    /// A version is about to be seen.
+    /// Records a version that is about to become visible.
     pub(in crate::raftstore) fn note(&self, key: &[u8], commit_ts: Timestamp) {
         let mut state = self.0.lock();
         let is_unasked =
@@ -85,7 +88,8 @@ impl Journal {
         }
     }
 
-    /// The first `limit` keys of `[start, end)` with a version after `since`, if all are known. To be asked after the snapshot is taken.
+    /// Returns the first `limit` keys in `[start, end)` that have a version newer than `since`, or `None` if
+    /// the journal does not cover that period. Must be called after the snapshot is taken.
     pub fn changed(&self, start: &[u8], end: &[u8], since: Timestamp, limit: usize) -> Option<Vec<Vec<u8>>> {
         let mut state = self.0.lock();
         let complete_after = state.complete_after.filter(|ts| *ts <= since)?;

@@ -1,10 +1,14 @@
-//! Which keys of a region have changed: what was made of the others before still holds.
+//! Dirty-key tracking: records which keys of a region have changed, so that cached data for the other keys
+//! stays valid.
 //!
-//! Whoever keeps something watches what it belongs to. From then on each command notes the keys that it changes, with its index, before
-//! its effects can be seen. Whoever takes a snapshot first and then asks hears of every change that the snapshot has.
+//! A cache subscribes to a key prefix. From then on, each command records the keys that it changes, with its
+//! log index, before its effects become visible. A reader that takes a snapshot and then queries the tracker
+//! therefore learns of every change in that snapshot.
 //!
-//! Notes lie in areas of keys, so that many changes in one place cost nothing elsewhere. An area with too many forgets them and only
-//! knows since when. Memory is bounded by the number of areas, which follows what is kept ([`Notes::claim`]).
+//! Dirty keys are grouped into segments of the key space, so that heavy writes in one range do not affect
+//! others. A segment that overflows drops its keys and remembers only the index at which that happened.
+//! Memory is bounded by the number of segments, which follows the cached ranges
+//! (`DirtyKeyTracker::mark_clean`).
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -19,46 +23,47 @@ use smallvec::SmallVec;
 use super::changed_key_index::Journal;
 use crate::engine::Cf;
 
-/// What the key of a version ends with.
+/// Length of the timestamp suffix of a versioned key.
 const TS_LEN: usize = 8;
-/// More changes in an area are not told apart: to read so many keys one by one takes as long as to read them all.
+/// Maximum number of dirty keys tracked per segment. Beyond this, reading them one by one is as slow as
+/// rescanning the segment.
 const KEYS_MAX: usize = 128;
-/// With so many areas, none is made for what is appended.
+/// Once this many segments exist, appends no longer create new ones.
 const AREAS_MAX: usize = 8192;
-/// After so many changes about which nobody has asked, nothing is noted any more.
+/// Tracking stops after this many changes without a query.
 const UNASKED_MAX: u32 = 1 << 20;
 
-/// The commands of a region, and who wants to know what they change.
+/// The change subscribers of a region: its dirty-key trackers and its change journal.
 #[derive(Debug, Default)]
 pub struct Changed(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
-    /// The last command that has begun to take effect.
+    /// Index of the last command that has started to apply.
     latest: u64,
     watched: Vec<Weak<Notes>>,
     journal: Option<Arc<Journal>>,
 }
 
-/// Changes of keys with one beginning. All keys are in PD form, without timestamp.
+/// Tracks changes to the keys with one prefix. All keys are encoded and have no timestamp.
 #[derive(Debug)]
 pub struct Notes {
     prefix: Vec<u8>,
-    /// Changes since somebody has asked.
+    /// Number of changes since the last query.
     unasked: AtomicU32,
-    /// By their first keys; each ends where the next begins.
+    /// Segments by start key. Each ends where the next one starts.
     areas: Mutex<BTreeMap<Vec<u8>, Area>>,
 }
 
 #[derive(Debug, Clone)]
 struct Area {
-    /// All changes of later commands are known.
+    /// All changes after this log index are tracked.
     since: u64,
-    /// The last command that changed each key.
+    /// Index of the last command that changed each key.
     keys: BTreeMap<Vec<u8>, u64>,
 }
 
-/// A command that takes effect.
+/// Records the changes of one command while it is applied.
 pub(crate) struct Noting {
     index: u64,
     watched: SmallVec<[Arc<Notes>; 1]>,
@@ -66,7 +71,7 @@ pub(crate) struct Noting {
 }
 
 impl Changed {
-    /// A command begins to take effect.
+    /// Starts recording the command at `index`.
     pub(crate) fn begin(&self, index: u64) -> Noting {
         let mut state = self.0.lock();
         state.latest = index;
@@ -75,7 +80,7 @@ impl Changed {
         Noting { index, watched, journal: state.journal.clone() }
     }
 
-    /// The region's journal; begun now if there is none.
+    /// Returns the region's change journal, creating it if necessary.
     #[must_use]
     pub fn journal(&self) -> Arc<Journal> {
         let mut state = self.0.lock();
@@ -83,24 +88,24 @@ impl Changed {
         Arc::clone(state.journal.get_or_insert_default())
     }
 
-    /// A command changes the region as a whole.
+    /// Records that the command at `index` changes the entire region.
     pub(crate) fn note_all(&self, index: u64) {
         self.begin(index).note_range(&[], &[]);
     }
 
-    /// Keys of `[start, end)` were removed, but by no command.
+    /// Records that the keys in `[start, end)` were deleted outside Raft.
     pub(crate) fn note_removed(&self, start: &[u8], end: &[u8]) {
         let mut state = self.0.lock();
-        // Snapshots from before may have seen the last command as well.
+        // Earlier snapshots may already include the last command, so use the next index.
         let index = state.latest + 1;
         Noting { index, watched: state.watched(), journal: None }.note_range(start, end);
     }
 
-    /// Notes changes of longer keys that begin so (in request form), from now on.
+    /// Starts tracking the keys that extend the raw key prefix `raw_prefix`.
     #[must_use]
     pub fn watch(&self, beginning: &[u8]) -> Arc<Notes> {
         let mut prefix = codec::encoded_bytes(beginning);
-        // Behind it, where they go on.
+        // Drop the final padding and marker, which differ in longer keys.
         prefix.truncate(beginning.len() + beginning.len() / 8);
         let mut state = self.0.lock();
         let whole = Area { since: state.latest, keys: BTreeMap::new() };
@@ -126,7 +131,7 @@ impl State {
 }
 
 impl Noting {
-    /// The command puts a record.
+    /// Records a put.
     pub(crate) fn put(&self, cf: Cf, key: &[u8]) {
         match cf {
             Cf::Lock => self.note(key),
@@ -139,12 +144,12 @@ impl Noting {
                     journal.note(key, Timestamp(ts));
                 }
             }
-            // A value is seen by its version, which is a record of its own.
+            // A value only becomes visible through its write record, which is tracked separately.
             Cf::Default | Cf::Raft => {}
         }
     }
 
-    /// The command removes a record. A version goes when nobody may read it any more.
+    /// Records a delete. Versions are only deleted once they are no longer readable, so only locks matter.
     pub(crate) fn delete(&self, cf: Cf, key: &[u8]) {
         if cf == Cf::Lock {
             self.note(key);
@@ -157,7 +162,7 @@ impl Noting {
         }
     }
 
-    /// The command changes any keys of `[start, end)`; without an end, all behind the start.
+    /// Records that any key in `[start, end)` may have changed. An empty end means unbounded.
     pub(crate) fn note_range(&self, start: &[u8], end: &[u8]) {
         if let Some(journal) = &self.journal {
             journal.end();
@@ -174,7 +179,7 @@ impl Noting {
 }
 
 impl Notes {
-    /// Nothing is noted any more, because nobody has asked for long.
+    /// Returns whether tracking has stopped because the tracker was not queried for too long.
     #[must_use]
     pub fn have_ended(&self) -> bool {
         self.unasked.load(Ordering::Relaxed) >= UNASKED_MAX
@@ -188,7 +193,7 @@ impl Notes {
         }
         let count = areas.len();
         let area =
-            areas.range_mut::<[u8], _>(up_to(key)).next_back().expect("an area begins at the least key").1;
+            areas.range_mut::<[u8], _>(up_to(key)).next_back().expect("the first segment starts at the empty key").1;
         if let Some(last) = area.keys.get_mut(key) {
             *last = index;
             return;
@@ -202,7 +207,7 @@ impl Notes {
         area.since = area.keys.values().copied().fold(since, u64::max);
         area.keys.clear();
         if is_appended && count < AREAS_MAX {
-            // What is behind the last rows has not changed yet.
+            // Keys beyond the last appended row have not changed yet.
             let keys = BTreeMap::from([(key.to_vec(), index)]);
             areas.insert(key.to_vec(), Area { since, keys });
         } else {
@@ -210,7 +215,8 @@ impl Notes {
         }
     }
 
-    /// The keys of `[start, end)` that later commands than `since` changed; `None` if that is not known.
+    /// Returns the keys in `[start, end)` that changed after log index `since`, or `None` if they are not all
+    /// tracked.
     #[must_use]
     pub fn changed(&self, start: &[u8], end: &[u8], since: u64) -> Option<Vec<Vec<u8>>> {
         let areas = self.areas.lock();
@@ -231,15 +237,15 @@ impl Notes {
         Some(found)
     }
 
-    /// Makes `[start, end)` an area that forgets what the command `since`, and those before, have changed: something is kept
-    /// that has it all. False if later changes are not known.
+    /// Makes `[start, end)` a segment of its own and drops its changes up to log index `since`, because a
+    /// cache now reflects them. Returns false if later changes are not all tracked.
     pub fn claim(&self, start: &[u8], end: &[u8], since: u64) -> bool {
         let mut areas = self.areas.lock();
         if self.have_ended() || over(&areas, start, end).any(|(_, area)| area.since > since) {
             return false;
         }
         for at in [start, end] {
-            let (from, area) = areas.range_mut::<[u8], _>(up_to(at)).next_back().expect("an area");
+            let (from, area) = areas.range_mut::<[u8], _>(up_to(at)).next_back().expect("a segment covers every key");
             if from != at {
                 let rest = Area { since: area.since, keys: area.keys.split_off(at) };
                 areas.insert(at.to_vec(), rest);
@@ -273,7 +279,7 @@ fn up_to(last: &[u8]) -> Bounds<'_> {
     (Bound::Unbounded, Bound::Included(last))
 }
 
-/// The areas that have something of `[start, end)`, which is not empty.
+/// Returns the segments that overlap the non-empty range `[start, end)`.
 fn over<'a>(
     areas: &'a BTreeMap<Vec<u8>, Area>,
     start: &[u8],
@@ -328,7 +334,7 @@ mod tests {
         note(&changed, 6, 15..25);
         assert!(notes.claim(&key(12), &key(18), 5));
         assert_eq!(notes.changed(&key(12), &key(18), 5), Some((15..18).map(key).collect()));
-        // An older snapshot cannot know any more what it lacks.
+        // The changes since an older snapshot are no longer known.
         assert_eq!(notes.changed(&key(12), &key(18), 4), None);
         assert!(!notes.claim(&key(11), &key(13), 4));
         assert_eq!(notes.changed(&key(18), &key(30), 4), Some((18..25).map(key).collect()));
@@ -362,7 +368,7 @@ mod tests {
         }
         assert_eq!(notes.changed(&key(0), &key(1000), 3), None);
         assert_eq!(notes.changed(&key(1000), &key(2000), 0), Some(vec![key(1000)]));
-        // What is appended does not touch what was appended long before.
+        // Appends do not invalidate rows that were appended much earlier.
         for number in 3000..10_000 {
             note(&changed, u64::from(number), number..number + 1);
         }

@@ -8,7 +8,7 @@ use raft::eraftpb::ConfState;
 use rutile_proto::ids::StoreId;
 use rutile_proto::{kvrpcpb, metapb};
 
-/// The raft library's view of a region's members.
+/// Converts a region's peers to a raft-rs `ConfState`.
 pub(crate) fn conf_state(region: &metapb::Region) -> ConfState {
     let mut state = ConfState::default();
     let joint = region
@@ -34,7 +34,7 @@ pub(crate) fn conf_state(region: &metapb::Region) -> ConfState {
     state
 }
 
-/// For requests that no client made.
+/// Builds a context for an internal request to the local peer.
 pub(crate) fn leader_context(region: &metapb::Region, store_id: StoreId) -> kvrpcpb::Context {
     kvrpcpb::Context {
         region_id: region.id,

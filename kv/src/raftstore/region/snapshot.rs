@@ -1,4 +1,4 @@
-//! A consistent view of one region. Keys are in PD form; nothing outside the region can be seen.
+//! A consistent snapshot of one region. Keys are encoded, and nothing outside the region is visible.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,7 +12,7 @@ use super::dirty_keys::Changed;
 use crate::engine::{Cf, EngineIterator, EngineSnapshot, IterOptions, Result};
 use crate::raftstore::keys;
 
-/// Bytes and keys that went through.
+/// Counts the bytes and keys read from or written to a region.
 #[derive(Debug, Default)]
 pub struct Flow {
     bytes: AtomicU64,
@@ -22,26 +22,26 @@ pub struct Flow {
 }
 
 impl Flow {
-    /// Counts more.
+    /// Adds to the counters.
     pub fn add(&self, keys: u64, bytes: u64) {
         self.keys.fetch_add(keys, Ordering::Relaxed);
         self.bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    /// Bytes and keys since the last call.
+    /// Returns the bytes and keys counted since the last call.
     pub fn take(&self) -> (u64, u64) {
         let (bytes, keys) = self.total();
         let since = |told: &AtomicU64, now: u64| now - told.swap(now, Ordering::Relaxed).min(now);
         (since(&self.told_bytes, bytes), since(&self.told_keys, keys))
     }
 
-    /// All bytes and keys.
+    /// Returns the total bytes and keys.
     pub fn total(&self) -> (u64, u64) {
         (self.bytes.load(Ordering::Relaxed), self.keys.load(Ordering::Relaxed))
     }
 }
 
-/// A consistent view of one region. Cheap to clone.
+/// A consistent snapshot of one region. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct RegionSnapshot {
     snapshot: Arc<EngineSnapshot>,
@@ -52,69 +52,83 @@ pub struct RegionSnapshot {
 }
 
 impl RegionSnapshot {
-    /// A view of `region` within a view of the store; `term` is that of the leadership it was taken under.
+    /// Restricts an engine snapshot to `region`. `term` is the term in which it was taken.
     #[must_use]
     pub fn new(snapshot: Arc<EngineSnapshot>, region: Arc<metapb::Region>, term: u64) -> Self {
         Self { snapshot, region, term, flow: None, changed: None }
     }
 
-    /// The same, with reads of it counted.
+    /// Attaches a counter for the reads served from this snapshot.
     #[must_use]
     pub fn counted(self, flow: Arc<Flow>) -> Self {
         Self { flow: Some(flow), ..self }
     }
 
-    /// The same, of a region that notes what changes in it.
+    /// Attaches the region's change tracking.
     #[must_use]
     pub fn with_changed(self, changed: Arc<Changed>) -> Self {
         Self { changed: Some(changed), ..self }
     }
 
-    /// What has changed in the region, perhaps after this view was taken.
+    /// Returns the region's change tracking, which may include changes newer than this snapshot.
     #[must_use]
     pub fn changed(&self) -> Option<&Arc<Changed>> {
         self.changed.as_ref()
     }
 
-    /// Counts what a client was given of it.
+    /// Counts data returned to a client.
     pub fn count_read(&self, keys: usize, bytes: usize) {
         if let Some(flow) = &self.flow {
             flow.add(keys as u64, bytes as u64);
         }
     }
 
-    /// The region.
+    /// Returns the region metadata.
     #[must_use]
     pub fn region(&self) -> &Arc<metapb::Region> {
         &self.region
     }
 
-    /// Of the leadership it was taken under.
+    /// Returns the term in which the snapshot was taken.
     #[must_use]
     pub fn term(&self) -> u64 {
         self.term
     }
 
-    /// The index of the last command that this view has the effects of. As long as it stays, so do all records of the region.
+    /// Returns the index of the last command included in this snapshot. The region's records are unchanged as
+    /// long as this index is.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the engine cannot be read.
     pub fn applied_index(&self) -> Result<u64> {
         let stored = self.snapshot.get(Cf::Raft, &keys::apply_state(self.region.id()))?;
         let state = stored.and_then(|bytes| RaftApplyState::decode(bytes).ok());
         Ok(state.map_or(0, |state| state.applied_index))
     }
 
-    /// Whether a key belongs to the region.
+    /// Returns whether a key belongs to the region.
     #[must_use]
     pub fn contains(&self, pd_key: &[u8]) -> bool {
         key::in_range(pd_key, &self.region.start_key, &self.region.end_key)
     }
 
-    /// The value of a key, which must belong to the region (check with [`RegionSnapshot::contains`] where it comes from a client).
+    /// Returns the value of a key.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the key is outside the region. Check keys from clients with [`RegionSnapshot::contains`]
+    /// first.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the engine cannot be read.
     pub fn get(&self, cf: Cf, pd_key: &[u8]) -> Result<Option<Bytes>> {
         assert!(self.contains(pd_key), "read of a key outside region {}", self.region.id());
         with_data_key(pd_key, |data_key| self.snapshot.get(cf, data_key))
     }
 
-    /// An iterator over the part of the range that lies in the region. Bounds in PD form.
+    /// Returns an iterator over the part of the range that lies in the region. Bounds are encoded keys.
     #[must_use]
     pub fn iter(&self, cf: Cf, options: IterOptions) -> RegionIterator {
         let lower = std::cmp::max(&options.lower[..], &self.region.start_key[..]);
@@ -132,7 +146,7 @@ impl RegionSnapshot {
     }
 }
 
-/// Calls with the data key; short keys need no allocation.
+/// Calls `f` with the data key. Short keys need no allocation.
 fn with_data_key<T>(pd_key: &[u8], f: impl FnOnce(&[u8]) -> T) -> T {
     let mut buffer = [0; 128];
     if pd_key.len() < buffer.len() {
@@ -144,7 +158,7 @@ fn with_data_key<T>(pd_key: &[u8], f: impl FnOnce(&[u8]) -> T) -> T {
     }
 }
 
-/// A cursor over one column family of a region; starts nowhere: seek first.
+/// A cursor over one column family of a region. It is invalid until the first seek.
 pub struct RegionIterator {
     inner: EngineIterator,
     buffer: Vec<u8>,
@@ -157,52 +171,76 @@ impl RegionIterator {
         self.buffer.extend_from_slice(pd_key);
     }
 
-    /// To the first key at or after `pd_key`. Says whether there is one within the bounds.
+    /// Moves to the first key at or after `pd_key`. Returns whether there is one within the bounds.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the engine cannot be read.
     pub fn seek(&mut self, pd_key: &[u8]) -> Result<bool> {
         self.data_key(pd_key);
         self.inner.seek(&self.buffer)
     }
 
-    /// To the last key at or before `pd_key`.
+    /// Moves to the last key at or before `pd_key`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the engine cannot be read.
     pub fn seek_for_prev(&mut self, pd_key: &[u8]) -> Result<bool> {
         self.data_key(pd_key);
         self.inner.seek_for_prev(&self.buffer)
     }
 
-    /// To the first key within the bounds.
+    /// Moves to the first key within the bounds.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the engine cannot be read.
     pub fn seek_to_first(&mut self) -> Result<bool> {
         self.inner.seek_to_first()
     }
 
-    /// To the last key within the bounds.
+    /// Moves to the last key within the bounds.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the engine cannot be read.
     pub fn seek_to_last(&mut self) -> Result<bool> {
         self.inner.seek_to_last()
     }
 
-    /// One key forward; only when valid.
+    /// Moves to the next key. The cursor must be valid.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the engine cannot be read.
     #[allow(clippy::should_implement_trait)]
     pub fn next(&mut self) -> Result<bool> {
         self.inner.next()
     }
 
-    /// One key backward; only when valid.
+    /// Moves to the previous key. The cursor must be valid.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the engine cannot be read.
     pub fn prev(&mut self) -> Result<bool> {
         self.inner.prev()
     }
 
-    /// Whether the cursor is on a key.
+    /// Returns whether the cursor is on a key.
     #[must_use]
     pub fn valid(&self) -> bool {
         self.inner.valid()
     }
 
-    /// The key in PD form; empty when not valid.
+    /// Returns the encoded key, or an empty slice if the cursor is invalid.
     #[must_use]
     pub fn key(&self) -> &[u8] {
         self.inner.key().get(1..).unwrap_or_default()
     }
 
-    /// The value; empty when not valid.
+    /// Returns the value, or an empty slice if the cursor is invalid.
     #[must_use]
     pub fn value(&self) -> &[u8] {
         self.inner.value()

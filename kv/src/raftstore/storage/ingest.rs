@@ -1,9 +1,10 @@
-//! Table files that clients fill regions with, from when they are written here until their effect is flushed.
+//! Lifecycle of SST files uploaded for ingestion, from upload until their effect is flushed.
 //!
-//! A file lies in `import/` under its region's id and its own, which is the same on all stores. A raft entry names files; each peer
-//! takes its store's copies in when it applies the entry, by hard links. RocksDB keeps them from then on, but what was applied before
-//! them may still be in memory only: a restart applies the log again from there, and takes them in again on top. So a file stays as long
-//! as an entry behind the flushed applied index names it.
+//! A file is stored in `import/`, named by its region ID and its UUID, which is the same on all stores. A
+//! Raft entry references the files, and each peer ingests its store's copies, by hard link, when it applies
+//! the entry. RocksDB persists them at once, but earlier entries may still be only in the memtable. A restart
+//! then replays the log and ingests the files again. A file is therefore retained as long as an entry after
+//! the flushed applied index references it.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -15,7 +16,7 @@ use rutile_proto::key;
 
 use crate::engine::{Cf, Engine, Error, IterOptions, Result};
 
-/// A file's family and place; `None` if its description makes no sense.
+/// Returns the column family and path of a file, or `None` if its metadata is invalid.
 pub(crate) fn file_of(engine: &Engine, meta: &SstMeta) -> Option<(Cf, PathBuf)> {
     let cf = Cf::from_name(&meta.cf_name).filter(|cf| matches!(cf, Cf::Default | Cf::Write))?;
     if meta.uuid.is_empty() || meta.uuid.len() > 64 {
@@ -32,14 +33,14 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Files that were taken in, and by which entry of which region's log.
+/// The files ingested by one entry of a region's log.
 pub(crate) struct Ingested {
     pub(crate) region_id: RegionId,
     pub(crate) index: u64,
     pub(crate) files: Vec<(Cf, PathBuf)>,
 }
 
-/// What the apply threads have taken in and no flush has covered yet. Cheap to clone.
+/// Ingested files whose entries are not yet covered by a flush. Cheap to clone.
 #[derive(Clone, Default)]
 pub(crate) struct IngestedFiles(Arc<Mutex<Vec<Ingested>>>);
 
@@ -54,21 +55,21 @@ impl IngestedFiles {
     }
 }
 
-/// What the entry of a file's region needs; an error when the file is not there or not as described.
+/// Checks that the metadata is valid and that the file exists on this store.
 pub(in crate::raftstore) fn check_file(engine: &Engine, meta: &SstMeta) -> std::result::Result<(), Error> {
-    let bad = |what: &str| Error::Rocks(format!("table file {}: {what}", hex(&meta.uuid)));
-    let (_, path) = file_of(engine, meta).ok_or_else(|| bad("no such file is possible"))?;
+    let bad = |what: &str| Error::Rocks(format!("SST file {}: {what}", hex(&meta.uuid)));
+    let (_, path) = file_of(engine, meta).ok_or_else(|| bad("invalid file metadata"))?;
     match std::fs::metadata(&path) {
         Ok(_) => Ok(()),
         Err(_) => Err(bad("not found")),
     }
 }
 
-/// Whether a transaction has written a key within a file's range.
+/// Returns whether any transaction has written a key within the file's range.
 pub(crate) fn holds_keys(engine: &Engine, meta: &SstMeta) -> Result<bool> {
     let range = meta.range.clone().unwrap_or_default();
     let (start, mut end) = (key::txn_pd_key(&range.start), key::txn_pd_key(&range.end));
-    // Behind all versions of the last key.
+    // Sorts after all versions of the last key.
     end.extend_from_slice(&[0xFF; 9]);
     let options = IterOptions {
         lower: key::data_key(&start),

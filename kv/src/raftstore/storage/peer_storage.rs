@@ -1,4 +1,4 @@
-//! A region's raft log as the raft library sees it: raft-engine, and the entries not yet applied in memory.
+//! The raft-rs `Storage` of a region: its log in raft-engine, plus an in-memory cache of unapplied entries.
 //!
 //! Invariant: `truncated_index <= applied_index <= last_index`, and the log holds every entry in between.
 
@@ -15,15 +15,15 @@ use super::snapshot::SnapshotSource;
 use crate::engine::{self, Engine, RaftLog};
 use crate::raftstore::region::conf_state;
 
-/// Where the log of a new region begins, so that "nothing yet" (0) differs from "initial".
+/// Initial log index of a new region. It is nonzero to distinguish a new region from an uninitialized peer.
 pub(crate) const INIT_LOG_INDEX: u64 = 5;
-/// The term of that beginning.
+/// Term of the initial log index.
 pub(crate) const INIT_LOG_TERM: u64 = 5;
 
-/// The term of a new region's first leader: no other can have led before it.
+/// Term of a new region's first leader. No leader can precede it.
 pub const FIRST_TERM: u64 = INIT_LOG_TERM + 1;
 
-/// Where a log begins and ends.
+/// The first and last positions of a log.
 pub(crate) struct LogEnd {
     pub(crate) truncated: RaftTruncatedState,
     pub(crate) last_index: u64,
@@ -40,14 +40,15 @@ pub(crate) struct PeerStorage {
     truncated: RaftTruncatedState,
     last_index: u64,
     last_term: u64,
-    /// The newest entries, contiguous up to `last_index`; at least all that are not applied.
+    /// The newest entries, contiguous up to `last_index`. Includes at least all unapplied entries.
     cache: VecDeque<Entry>,
-    /// Snapshots that raft was told of and that are not sent yet, by the peer that needs them.
+    /// Snapshots returned to Raft but not yet sent, by recipient peer ID.
     snapshots: Mutex<Vec<(PeerId, SnapshotSource)>>,
 }
 
 impl PeerStorage {
-    /// Of a peer that knows nothing yet but perhaps how it voted: its region comes with a snapshot.
+    /// Creates the storage of an uninitialized peer, which has at most a vote and receives its region in a
+    /// snapshot.
     pub(crate) fn uninitialized(engine: Engine, log: RaftLog, region_id: RegionId) -> engine::Result<Self> {
         let hard_state = log.hard_state(region_id)?.unwrap_or_default();
         Ok(Self {
@@ -64,7 +65,8 @@ impl PeerStorage {
         })
     }
 
-    /// What the disk says. A region that has no log yet (it was just split off or bootstrapped) begins at [`INIT_LOG_INDEX`].
+    /// Loads the storage from disk. A region without a log (just split off or bootstrapped) starts at
+    /// `INIT_LOG_INDEX`.
     pub(crate) fn load(
         engine: Engine,
         log: RaftLog,
@@ -99,15 +101,15 @@ impl PeerStorage {
             snapshots: Mutex::default(),
         };
         storage.last_term = storage.stored_term(last_index)?;
-        // What is applied was committed, even if the commit index had no time to be written.
+        // Applied entries are committed, even if the commit index was not persisted in time.
         hard_state.commit = hard_state.commit.max(applied_index);
-        // A peer that only voted, before it was split off here.
+        // The peer may have voted while uninitialized, before the split was applied on this store.
         hard_state.term = hard_state.term.max(INIT_LOG_TERM);
         storage.hard_state = hard_state;
         Ok(storage)
     }
 
-    /// Of a peer that rested: everything was applied, and its end is known.
+    /// Recreates the storage of an unloaded peer, whose log is fully applied and whose bounds are known.
     pub(crate) fn resume(
         engine: Engine,
         log: RaftLog,
@@ -129,7 +131,7 @@ impl PeerStorage {
         }
     }
 
-    /// Whether a snapshot that raft was told of is not sent yet.
+    /// Returns whether any snapshot is waiting to be sent.
     pub(crate) fn has_snapshots(&self) -> bool {
         !self.snapshots.lock().is_empty()
     }
@@ -142,26 +144,26 @@ impl PeerStorage {
         self.hard_state = state;
     }
 
-    /// The log begins anew behind a snapshot; the caller writes it.
+    /// Resets the log to start after a snapshot. The caller persists the change.
     pub(crate) fn restore(&mut self, truncated: RaftTruncatedState) {
         (self.last_index, self.last_term) = (truncated.index, truncated.term);
         self.truncated = truncated;
         self.cache.clear();
     }
 
-    /// The snapshot that raft was told of last for a peer.
+    /// Takes the latest snapshot generated for a peer.
     pub(crate) fn take_snapshot(&mut self, peer_id: PeerId) -> Option<SnapshotSource> {
         let mut snapshots = self.snapshots.lock();
         let at = snapshots.iter().position(|(to, _)| *to == peer_id)?;
         Some(snapshots.swap_remove(at).1)
     }
 
-    /// Raft has asked for the members: it keeps them itself from now on.
+    /// Frees the initial configuration. Raft has read it and tracks membership itself from now on.
     pub(crate) fn forget_members(&mut self) {
         self.conf_state = ConfState::default();
     }
 
-    /// Takes over entries that are in the write batch of this round.
+    /// Caches entries that are in this round's write batch.
     pub(crate) fn append(&mut self, entries: Vec<Entry>) {
         let (Some(first), Some(last)) = (entries.first(), entries.last()) else { return };
         assert!(first.index <= self.last_index + 1, "hole in the log of region {}", self.region_id);
@@ -177,7 +179,7 @@ impl PeerStorage {
         self.cache.extend(entries);
     }
 
-    /// Forgets cached entries that nobody needs soon.
+    /// Evicts cached entries up to and including `upto`.
     pub(crate) fn trim_cache(&mut self, upto: u64) {
         while self.cache.front().is_some_and(|e| e.index <= upto) {
             self.cache.pop_front();
@@ -187,7 +189,7 @@ impl PeerStorage {
         }
     }
 
-    /// Lets go of memory that is not needed.
+    /// Releases unused cache capacity.
     pub(crate) fn shrink_cache(&mut self) {
         self.cache.shrink_to_fit();
     }
@@ -196,7 +198,7 @@ impl PeerStorage {
         !self.cache.is_empty()
     }
 
-    /// Notes that the log was cut off; the caller writes it.
+    /// Records a log truncation. The caller persists it.
     pub(crate) fn set_truncated(&mut self, truncated: RaftTruncatedState) {
         assert!(truncated.index <= self.last_index, "truncating the whole log of region {}", self.region_id);
         self.truncated = truncated;
@@ -243,7 +245,7 @@ impl Storage for PeerStorage {
         }
         assert!(
             high <= self.last_index + 1,
-            "entries up to {high} asked of a log that ends at {}",
+            "entries up to {high} requested from a log that ends at {}",
             self.last_index
         );
         let max_size = max_size.into().unwrap_or(u64::MAX);
@@ -298,7 +300,7 @@ impl Storage for PeerStorage {
         Ok(self.last_index)
     }
 
-    /// Taking a view of the engine costs next to nothing; it is read while it is sent.
+    /// Taking an engine snapshot is cheap; its data is read while it is being sent.
     fn snapshot(&self, request_index: u64, to: u64) -> Result<Snapshot> {
         let taken = SnapshotSource::take(&self.engine, self.region_id).map_err(storage_error)?;
         match taken {

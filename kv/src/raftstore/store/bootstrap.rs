@@ -1,4 +1,4 @@
-//! The identity of a store, and the first region of a cluster.
+//! Store identity and cluster bootstrap (creation of the first region).
 
 use prost::Message as _;
 use rutile_proto::ids::RegionId;
@@ -12,53 +12,57 @@ use crate::raftstore::region::leader_context;
 use crate::raftstore::storage::peer_storage::{INIT_LOG_INDEX, INIT_LOG_TERM};
 use crate::raftstore::{RaftKv, RaftStore};
 
-/// Why a store cannot begin.
+/// An error that prevents a store from starting.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum Error {
-    /// The directory is that of a store of another cluster.
+    /// The data directory belongs to a different cluster.
     #[error(
         "the data directory {dir} belongs to cluster {actual}, not to cluster {expected}; use another directory"
     )]
     ClusterMismatch {
-        /// The store's directory.
+        /// The store's data directory.
         dir: String,
-        /// Of the placement driver.
+        /// PD's cluster ID.
         expected: u64,
-        /// Of the directory.
+        /// The cluster ID recorded in the directory.
         actual: u64,
     },
-    /// Table files without logs or the other way round.
+    /// The directory has data without Raft logs, or Raft logs without data.
     #[error(
-        "the data directory {dir} is incomplete: {what}; put back what is missing, or use an empty directory"
+        "the data directory {dir} is incomplete: {what}; restore the missing files, or use an empty directory"
     )]
     Incomplete {
-        /// The store's directory.
+        /// The store's data directory.
         dir: String,
-        /// What is missing.
+        /// Description of the missing part.
         what: &'static str,
     },
-    /// Table files of one store and logs of another.
+    /// The data and the Raft logs come from different stores.
     #[error(
-        "the data directory {dir} does not belong together: its raft logs are of store {logs}, its data is of store {data}; \
-         put back what belongs together, or use an empty directory"
+        "the data directory {dir} is inconsistent: its raft logs are from store {logs}, its data is from store {data}; \
+         restore matching files, or use an empty directory"
     )]
     Mixed {
-        /// The store's directory.
+        /// The store's data directory.
         dir: String,
-        /// The store whose logs they are, and its cluster.
+        /// The store and cluster that the Raft logs belong to.
         logs: String,
-        /// The store whose data it is, and its cluster.
+        /// The store and cluster that the data belongs to.
         data: String,
     },
-    /// See the engine's error.
+    /// A storage engine error.
     #[error(transparent)]
     Engine(#[from] engine::Error),
-    /// See the placement driver's error.
+    /// A PD error.
     #[error(transparent)]
     Pd(#[from] pd_client::Error),
 }
 
-/// The store's identity: from its directory, or a new one.
+/// Loads the store's identity from its data directory, or allocates and persists a new one.
+///
+/// # Errors
+///
+/// Fails if the directory is incomplete, inconsistent or from another cluster, or on an engine or PD error.
 pub async fn identify(engine: &Engine, log: &RaftLog, pd: &dyn PdClient) -> Result<StoreIdent, Error> {
     let dir = || log.dir().display().to_string();
     let cluster_id = pd.cluster_id().await?.get();
@@ -71,7 +75,7 @@ pub async fn identify(engine: &Engine, log: &RaftLog, pd: &dyn PdClient) -> Resu
             });
         }
         let mark = engine.get(Cf::Raft, keys::STORE_MARK)?.and_then(|m| StoreIdent::decode(m).ok());
-        // Stores of two clusters may well have the same id.
+        // Stores in different clusters may have the same ID.
         if let Some(mark) = mark.filter(|mark| *mark != ident) {
             let name = |store: &StoreIdent| format!("{} of cluster {}", store.store_id(), store.cluster_id);
             return Err(Error::Mixed { dir: dir(), logs: name(&ident), data: name(&mark) });
@@ -95,8 +99,12 @@ pub async fn identify(engine: &Engine, log: &RaftLog, pd: &dyn PdClient) -> Resu
     Ok(ident)
 }
 
-/// Makes the first region if the cluster has none. The region is on disk before the placement driver hears of it, and gone again if
-/// another store was faster.
+/// Creates the first region if the cluster has none. The region is persisted before it is reported to PD, and
+/// removed again if another store bootstrapped first.
+///
+/// # Errors
+///
+/// Fails if the directory has Raft logs but no data, or on an engine or PD error.
 pub async fn bootstrap(engine: &Engine, pd: &dyn PdClient, store: &metapb::Store) -> Result<(), Error> {
     if engine.get(Cf::Raft, keys::STORE_MARK)?.is_none() {
         return Err(Error::Incomplete {
@@ -110,7 +118,7 @@ pub async fn bootstrap(engine: &Engine, pd: &dyn PdClient, store: &metapb::Store
     let region = match prepared(engine)? {
         Some(region) => region,
         None => {
-            // One by one: older releases of PD know no count.
+            // Allocate one ID at a time, because older PD releases ignore the count.
             let first = pd.alloc_ids(1).await?;
             let peer = metapb::Peer { id: pd.alloc_ids(1).await?, store_id: store.id, ..Default::default() };
             metapb::Region {
@@ -125,7 +133,7 @@ pub async fn bootstrap(engine: &Engine, pd: &dyn PdClient, store: &metapb::Store
     match pd.bootstrap(store.clone(), region.clone()).await {
         Ok(()) => Ok(()),
         Err(pd_client::Error::AlreadyBootstrapped) => {
-            // By another store, or by us just before the answer was lost.
+            // Either another store bootstrapped, or this one did and the response was lost.
             let ours = pd.get_region_by_id(region.id()).await?.is_some_and(|(r, _)| r.peers == region.peers);
             if !ours {
                 clear_first_region(engine, region.id())?;
@@ -136,7 +144,7 @@ pub async fn bootstrap(engine: &Engine, pd: &dyn PdClient, store: &metapb::Store
     }
 }
 
-/// A first region that an earlier start wrote before it was interrupted.
+/// Returns the first region written by an earlier, interrupted start, if any.
 fn prepared(engine: &Engine) -> Result<Option<metapb::Region>, Error> {
     let Some(id) = engine.get(Cf::Raft, keys::FIRST_REGION)? else { return Ok(None) };
     let Ok(id) = id[..].try_into().map(u64::from_be_bytes) else { return Ok(None) };
@@ -169,8 +177,8 @@ fn clear_first_region(engine: &Engine, region_id: RegionId) -> Result<(), Error>
     Ok(engine.flush()?)
 }
 
-/// Splits what this store leads at the bounds of the keyspace DEFAULT, where that has not happened yet: some clients misbehave when
-/// a keyspace shares a region with others (kvproto-facts §3.1).
+/// Splits locally led regions at the boundaries of the DEFAULT keyspace, if not already done. Some clients
+/// misbehave when a keyspace shares a region with other keys.
 pub async fn split_keyspace(store: &RaftStore) {
     for bound in key::keyspace_bounds(0) {
         let Some(region) = store.region_of_key(&bound) else { continue };
@@ -191,7 +199,7 @@ pub async fn split_keyspace(store: &RaftStore) {
 }
 
 impl RaftStore {
-    /// The context of a request to this store's own peer.
+    /// Returns a request context addressed to the local peer of `region`.
     #[must_use]
     pub fn context_of(&self, region: &metapb::Region) -> rutile_proto::kvrpcpb::Context {
         leader_context(region, self.store_id())

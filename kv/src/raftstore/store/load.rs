@@ -1,4 +1,4 @@
-//! The peers that a store finds on its disk when it starts.
+//! Loads a store's peers from disk at startup and finishes operations that a crash interrupted.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use crate::raftstore::storage::snapshot::SnapshotFiles;
 use crate::raftstore::worker::ingest_gc;
 use crate::raftstore::worker::region::{apply_snapshot, clear};
 
-/// All peers. Snapshots that were being applied are applied now; logs that removed peers left are removed.
+/// Loads all peers. Finishes applying interrupted snapshots and deletes the logs of removed peers.
 pub(super) fn load_peers(ctx: &StoreContext) -> Result<Vec<Peer>> {
     let interrupted = interrupted_snapshots(ctx)?;
     let kept: Vec<SnapshotFiles> = interrupted.iter().map(|(files, _)| files.clone()).collect();
@@ -55,7 +55,7 @@ struct State {
     merge: Option<MergeState>,
 }
 
-/// The regions in the engine, with the index up to which they are applied.
+/// Returns the regions in the engine, with their applied indexes.
 fn states(ctx: &StoreContext) -> Result<BTreeMap<RegionId, State>> {
     let snapshot = Arc::new(ctx.engine.snapshot());
     let options = IterOptions {
@@ -99,7 +99,7 @@ fn interrupted_snapshots(ctx: &StoreContext) -> Result<Vec<(SnapshotFiles, Snaps
     Ok(found)
 }
 
-/// Repeats what a crash interrupted, unless it was complete.
+/// Reapplies a snapshot that a crash interrupted, unless it had completed.
 fn finish_snapshot(ctx: &StoreContext, mut task: SnapshotTask) -> Result<()> {
     let region_id = task.region_id;
     let mut states = states(ctx)?;
@@ -108,7 +108,7 @@ fn finish_snapshot(ctx: &StoreContext, mut task: SnapshotTask) -> Result<()> {
         old.kind == PeerState::Normal && old.applied.is_some_and(|applied| applied >= task.index)
     });
     if !complete {
-        tracing::info!(%region_id, store_id = %ctx.store_id, "goes on applying a snapshot");
+        tracing::info!(%region_id, store_id = %ctx.store_id, "resuming snapshot apply");
         task.old = old.filter(|old| old.kind != PeerState::Tombstone).map(|old| old.region);
         apply_snapshot(&ctx.engine, &task)?;
     }
@@ -117,16 +117,16 @@ fn finish_snapshot(ctx: &StoreContext, mut task: SnapshotTask) -> Result<()> {
     ctx.raft_log.write(&mut batch, true)
 }
 
-/// A crash came between the entry that removed this store's peer and its tombstone.
+/// Finishes removing a peer after a crash between applying its removal and writing its tombstone.
 fn finish_removal(ctx: &StoreContext, region: metapb::Region) -> Result<()> {
     let region_id = region.id();
-    tracing::info!(%region_id, store_id = %ctx.store_id, "goes on removing a peer");
+    tracing::info!(%region_id, store_id = %ctx.store_id, "resuming peer removal");
     let old = Some(region.clone());
     clear(&ctx.engine, &ClearTask { region_id, tombstone: region, target: None, keep_data: false, old })?;
     remove_log(ctx, region_id)
 }
 
-/// A crash came between the tombstone of a removed peer and the end of its log.
+/// Deletes the log of a removed peer after a crash that followed the tombstone write.
 fn remove_log(ctx: &StoreContext, region_id: RegionId) -> Result<()> {
     if ctx.raft_log.hard_state(region_id)?.is_none() {
         return Ok(());

@@ -1,4 +1,4 @@
-//! The store's replication: starts and stops its threads, and is what the layers above call.
+//! `RaftStore`: starts and stops the replication threads, and implements `RaftKv` for upper layers.
 
 pub mod bootstrap;
 mod load;
@@ -41,28 +41,28 @@ use crate::config::RaftConfig;
 use crate::engine::{Engine, EngineSnapshot, Error, RaftLog, Result};
 use crate::pd_client::PdClient;
 
-/// Proposals count for more the larger they are, so that waiting ones are bounded in bytes, too.
+/// Larger proposals take more permits, so that pending proposals are also bounded in bytes.
 const BYTES_PER_PERMIT: usize = 8 << 10;
 
-/// What a store's replication is made of.
+/// The configuration and dependencies of a `RaftStore`.
 pub struct StoreOptions {
-    /// This store.
+    /// The ID of this store.
     pub store_id: StoreId,
-    /// Raft's part of the configuration.
+    /// The Raft configuration.
     pub config: RaftConfig,
-    /// Where data is.
+    /// The data engine.
     pub engine: Engine,
-    /// Where the logs are.
+    /// The Raft log engine.
     pub raft_log: RaftLog,
-    /// Gives ids for splits and hears of regions.
+    /// The PD client, used for split IDs and heartbeats.
     pub pd: Arc<dyn PdClient>,
-    /// To the other stores.
+    /// The transport to other stores.
     pub transport: Arc<dyn Transport>,
-    /// Sent with store heartbeats.
+    /// Start time in Unix seconds, sent with store heartbeats.
     pub start_time_s: u32,
 }
 
-/// What drives a store's replication: each part belongs into a thread of its own.
+/// The state machines that drive replication. Each runs on its own thread, or is stepped by the simulator.
 pub(crate) struct Machines {
     pub(crate) loops: Vec<StoreLoop>,
     pub(crate) appliers: Vec<Applier>,
@@ -71,19 +71,23 @@ pub(crate) struct Machines {
     pub(crate) size_checks: mpsc::UnboundedReceiver<RegionId>,
 }
 
-/// The replication of a store.
+/// The Multi-Raft replication layer of a store.
 pub struct RaftStore {
     pub(crate) ctx: Arc<StoreContext>,
     pd: Arc<dyn PdClient>,
-    /// One per store thread.
+    /// Proposal permits, one semaphore per store thread.
     permits: Vec<Arc<Semaphore>>,
     threads: Mutex<Vec<JoinHandle<()>>>,
     workers: Mutex<Option<worker::Workers>>,
 }
 
 impl RaftStore {
-    /// Loads all peers, starts the threads, and returns once every region with a single voter leads and has begun its term.
-    /// Must be called within a tokio runtime, which runs the workers.
+    /// Loads all peers and starts the threads. Returns once every single-voter region has become leader and
+    /// started its term. Must be called within a tokio runtime, which runs the workers.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the persisted state is unreadable or corrupt, or a thread cannot be spawned.
     pub async fn start(options: StoreOptions) -> Result<Arc<Self>> {
         let start_time_s = options.start_time_s;
         let seed = rand::random();
@@ -103,7 +107,7 @@ impl RaftStore {
         Ok(Arc::new(store))
     }
 
-    /// Loads all peers, and makes what will run in threads.
+    /// Loads all peers and builds the components, without starting threads.
     #[expect(clippy::disallowed_methods, reason = "one message per region and kind waits at most")]
     pub(crate) fn assemble(options: StoreOptions, clock: Clock, seed: u64) -> Result<(Self, Machines)> {
         let StoreOptions { store_id, config, engine, raft_log, pd, transport, start_time_s: _ } = options;
@@ -151,7 +155,7 @@ impl RaftStore {
         Ok((Self { ctx, pd, permits, threads: Mutex::default(), workers: Mutex::new(None) }, machines))
     }
 
-    /// Stops all threads. What was acknowledged is in the raft log; the caller flushes the engine.
+    /// Stops all threads. All acknowledged writes are in the Raft log; the caller flushes the engine.
     pub async fn stop(&self) {
         let workers = self.workers.lock().take();
         if let Some(workers) = workers {
@@ -163,7 +167,7 @@ impl RaftStore {
         let threads = std::mem::take(&mut *self.threads.lock());
         let (appliers, region_tasks) = (self.ctx.appliers.clone(), self.ctx.region_tasks.clone());
         let _ = tokio::task::spawn_blocking(move || {
-            // Store threads first: they hand the last committed entries to the apply threads, and these work to the region thread.
+            // Stop in pipeline order: store threads feed the apply threads, which feed the region worker.
             let named =
                 |prefix: &str, t: &JoinHandle<()>| t.thread().name().is_some_and(|n| n.starts_with(prefix));
             let (stores, rest): (Vec<_>, Vec<_>) = threads.into_iter().partition(|t| named("store-", t));
@@ -180,8 +184,13 @@ impl RaftStore {
         self.ctx.transport.stop();
     }
 
-    /// Changes a region's members, as its leader: none leaves a joint configuration, one is a simple change, more are a joint one.
-    /// `epoch`: the change is only meant for the region in this epoch. Returns the region once the change is applied here.
+    /// Proposes a membership change as the region's leader, and returns the region once it is applied
+    /// locally. An empty list leaves the joint configuration, one change is a simple change, and several
+    /// enter a joint configuration. If `epoch` is given, the change is valid only at that epoch.
+    ///
+    /// # Errors
+    ///
+    /// Returns a region error if this peer is not the leader, the epoch is stale, or the change is rejected.
     pub async fn change_peers(
         &self,
         region_id: RegionId,
@@ -192,22 +201,32 @@ impl RaftStore {
         let callback = Box::new(move |result| drop(tx.send(result)));
         let change = StoreMsg::ChangePeers { region_id, epoch, changes, callback };
         let _ = self.ctx.store_of(region_id).send(change);
-        let regions = rx.await.unwrap_or_else(|_| Err(region_error::undetermined("the store stops")))?;
+        let regions = rx.await.unwrap_or_else(|_| Err(region_error::undetermined("the store is stopping")))?;
         regions.into_iter().next().ok_or_else(|| region_error::other("no region"))
     }
 
-    /// Merges a region into a neighbour, as its leader. Returns the region once it takes no more writes; the merge follows.
+    /// Starts merging a region into an adjacent one, as its leader. Returns the region once it has stopped
+    /// accepting writes; the merge completes asynchronously.
+    ///
+    /// # Errors
+    ///
+    /// Returns a region error if this peer is not the leader or the regions cannot be merged now.
     pub async fn merge(&self, region_id: RegionId, target: metapb::Region) -> RegionResult<metapb::Region> {
         let (tx, rx) = oneshot::channel();
         let callback = Box::new(move |result| drop(tx.send(result)));
         let merge = StoreMsg::PrepareMerge { region_id, epoch: None, target, callback };
         let _ = self.ctx.store_of(region_id).send(merge);
-        let regions = rx.await.unwrap_or_else(|_| Err(region_error::undetermined("the store stops")))?;
+        let regions = rx.await.unwrap_or_else(|_| Err(region_error::undetermined("the store is stopping")))?;
         regions.into_iter().next().ok_or_else(|| region_error::other("no region"))
     }
 
-    /// Has table files taken into a region by all its peers, each its store's copy.
-    /// Files of another epoch are refused: the region may have other bounds now.
+    /// Makes every peer of a region ingest its store's copies of the SST files. Files from another epoch are
+    /// rejected, because the region's boundaries may have changed.
+    ///
+    /// # Errors
+    ///
+    /// Returns a region error if this peer is not the leader, the disk is full, or a file is missing, stale
+    /// or out of range.
     pub async fn ingest(&self, ctx: &kvrpcpb::Context, files: Vec<SstMeta>) -> RegionResult<()> {
         let published = self.checked_leader(ctx)?;
         if !self.ctx.has_room(false) {
@@ -229,7 +248,8 @@ impl RaftStore {
             }
             ingest::check_file(&self.ctx.engine, meta).map_err(|e| region_error::other(e.to_string()))?;
         }
-        // A read waits until earlier leaders' entries are applied here: so one peer at least has all files that the log names.
+        // A read waits until the entries of earlier leaders are applied here, so at least one peer has every
+        // file that the log references.
         self.snapshot(ctx).await?;
         let version = region.region_epoch.unwrap_or_default().version;
         let data = command::encode_ingest(version, &IngestCommand { files });
@@ -237,31 +257,32 @@ impl RaftStore {
         let callback = Callback::Ingest(Box::new(move |result| drop(tx.send(result))));
         let (region_id, term) = (region.id(), published.term);
         let _ = self.ctx.store_of(region_id).send(StoreMsg::Propose { region_id, term, data, callback });
-        rx.await.unwrap_or_else(|_| Err(region_error::undetermined("the store stops")))
+        rx.await.unwrap_or_else(|_| Err(region_error::undetermined("the store is stopping")))
     }
 
-    /// The way for messages of other stores.
+    /// Returns the router for messages from other stores.
     #[must_use]
     pub fn router(&self) -> RaftRouter {
         RaftRouter::new(self.ctx.stores.clone(), &self.ctx.engine)
     }
 
-    /// A raft message of another store.
+    /// Delivers a Raft message from another store.
     pub fn step(&self, message: RaftMessage) {
         let _ = self.ctx.store_of(message.region_id()).send(StoreMsg::Raft(Box::new(message)));
     }
 
-    /// Hands a region's leadership to another peer.
+    /// Transfers a region's leadership to another peer.
     pub fn transfer_leader(&self, region_id: RegionId, peer: metapb::Peer) {
         let _ = self.ctx.store_of(region_id).send(StoreMsg::TransferLeader { region_id, peer });
     }
 
-    /// Hands it over when the observers are ready for that.
+    /// Transfers a region's leadership after giving the observers time to prepare.
     pub async fn hand_over(&self, region: &metapb::Region, peer: metapb::Peer) {
         hand_over(&self.ctx, region, peer).await;
     }
 
-    /// The regions that are led here and could be led by another peer, with that peer; each `turn` names other ones.
+    /// Returns the locally led regions whose leadership can be transferred, each with a target peer.
+    /// Successive values of `attempt` rotate through the candidates.
     #[must_use]
     pub fn successors(&self, turn: usize) -> Vec<(Arc<metapb::Region>, metapb::Peer)> {
         let successor = |handle: Arc<RegionHandle>| {
@@ -279,30 +300,32 @@ impl RaftStore {
         self.ctx.registry.all().into_iter().filter_map(successor).collect()
     }
 
-    /// The engine.
+    /// Returns the data engine.
     #[must_use]
     pub fn engine(&self) -> &Engine {
         &self.ctx.engine
     }
 
-    /// Cuts the logs off as far as the data is flushed, even where a follower needs more; for tests and before a planned stop.
+    /// Truncates all logs up to their flushed index, even if a follower still needs the entries. Used by
+    /// tests and before a planned shutdown.
     pub fn truncate_logs(&self) {
         worker::log_gc::truncate_all(&self.ctx, 0, true);
     }
 
-    /// Records that were written to a region since its peer began here.
+    /// Returns the number of records written to a region since its local peer was created.
     #[must_use]
     pub fn written_keys(&self, region_id: RegionId) -> u64 {
         self.ctx.registry.get(region_id).map_or(0, |handle| handle.flow.written.total().1)
     }
 
-    /// Bytes of all raft log files.
+    /// Returns the total size of the Raft log files.
     #[must_use]
     pub fn raft_log_size_bytes(&self) -> u64 {
         self.ctx.raft_log.used_size_bytes()
     }
 
-    /// Checks a request. One that a sleeping follower refuses wakes it: its leader may be gone.
+    /// Validates a request. If a hibernating follower rejects it, the follower is woken, because its leader
+    /// may be down.
     fn checked(&self, ctx: &kvrpcpb::Context) -> RegionResult<(Arc<RegionHandle>, Arc<Published>)> {
         let result = self.ctx.registry.check(ctx);
         if result.as_ref().is_err_and(|e| e.not_leader.is_some())
@@ -323,7 +346,7 @@ impl RaftStore {
         Ok(published)
     }
 
-    /// The entry for a write, and the term under which it was checked.
+    /// Validates and encodes a write. Returns the entry and the term in which it was validated.
     fn prepare(&self, ctx: &kvrpcpb::Context, data: &WriteData) -> RegionResult<(Vec<u8>, u64)> {
         let published = self.checked_leader(ctx)?;
         if !self.ctx.has_room(data.urgent) {
@@ -371,7 +394,7 @@ fn appliers_of(
     rxs.into_iter().map(new).collect()
 }
 
-/// Starts the store threads; returns after their first round.
+/// Starts the store threads and waits for their first round.
 async fn start_loops(engine: &Engine, loops: Vec<StoreLoop>) -> Result<Vec<JoinHandle<()>>> {
     let (mut threads, mut started) = (Vec::new(), Vec::new());
     for (i, mut store_loop) in loops.into_iter().enumerate() {
@@ -392,11 +415,11 @@ async fn start_loops(engine: &Engine, loops: Vec<StoreLoop>) -> Result<Vec<JoinH
 
 #[expect(clippy::disallowed_methods, reason = "bounded by the proposals' permits and the number of regions")]
 fn channels<T>(count: usize) -> (Vec<Sender<T>>, Vec<Receiver<T>>) {
-    // What travels in them is bounded by the proposals' permits and the number of regions.
+    // Queue lengths are bounded by the proposal permits and the number of regions.
     (0..count).map(|_| unbounded()).unzip()
 }
 
-/// A thread whose panic stops the store.
+/// Spawns a thread whose panic stops the store.
 fn spawn(engine: &Engine, name: String, run: impl FnOnce() + Send + 'static) -> Result<JoinHandle<()>> {
     let engine = engine.clone();
     let label = name.clone();
@@ -450,7 +473,7 @@ impl RaftKv for RaftStore {
             return None;
         }
         let snapshot = Arc::new(self.ctx.engine.snapshot());
-        // A split or a change of leader in between: look again.
+        // If a split or leader change intervened, the caller must retry.
         let current = handle.is_current(&published);
         current.then(|| Ok(region_snapshot(snapshot, &handle, &published)))
     }
@@ -479,7 +502,7 @@ impl RaftKv for RaftStore {
             let _ = tx.send(result);
         });
         self.propose(ctx.region_id(), term, entry, callback);
-        rx.await.unwrap_or_else(|_| Err(region_error::undetermined("the store stops")))
+        rx.await.unwrap_or_else(|_| Err(region_error::undetermined("the store is stopping")))
     }
 
     fn write_with(&self, ctx: &kvrpcpb::Context, data: WriteData, callback: WriteCallback) {
@@ -587,7 +610,7 @@ impl RaftKv for RaftStore {
         for handle in self.ctx.registry.all() {
             let (own_from, own_to) = data_range(&handle.published().region);
             if own_from < to && from < own_to {
-                // The files tell what is left, so that emptied regions are merged.
+                // Re-estimate the size from the SST files, so that emptied regions get merged.
                 handle.approximate_size.store(0, Ordering::Relaxed);
                 handle.unchecked_bytes.store(0, Ordering::Relaxed);
             }

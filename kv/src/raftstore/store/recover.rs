@@ -1,7 +1,9 @@
-//! A stopped store goes on although most voters of its regions are lost for good.
+//! Offline unsafe recovery: lets a stopped store continue after its regions have permanently lost their
+//! quorum.
 //!
-//! Of each such region the surviving voter with the lowest store id becomes the only member. All that its log holds counts as committed: any
-//! of it may have been acknowledged. What only the lost ones had is gone. The logs are applied before epochs change, or splits in them would be refused.
+//! In each such region, the surviving voter with the lowest store ID becomes the only member. Its entire log
+//! is treated as committed, because any entry may have been acknowledged. Entries that only the lost peers
+//! had are gone. Logs are applied before epochs change; otherwise the splits in them would be rejected.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -16,20 +18,26 @@ use crate::engine::{Cf, Engine, Error, RaftLog, Result};
 use crate::pd_client::GrpcPdClient;
 use crate::raftstore::{NoTransport, RaftKv, RaftStore, StoreOptions, keys};
 
-/// Beyond what the lost ones may have done to a region without this store.
+/// Epoch increment large enough to exceed any change that the lost peers made without this store.
 const EPOCH_LEAP: u64 = 1 << 20;
-/// A log that is not applied any further for so long waits for what is lost.
+/// If apply makes no progress for this long, it is waiting for data that was lost.
 const STANDSTILL: Duration = Duration::from_secs(30);
 
-/// What was done.
+/// Summary of a recovery.
 #[derive(Debug)]
 pub struct Recovered {
     pub store_id: StoreId,
-    /// That it now has for itself.
+    /// Number of regions of which this store is now the only member.
     pub regions: usize,
 }
 
-/// `others`: the stores that are left beside this one; each of them is treated alike.
+/// Recovers the regions that have lost their quorum. `others` lists the other surviving stores, each of which
+/// must be recovered the same way.
+///
+/// # Errors
+///
+/// Fails if the directory holds no store, a sole survivor does not cover all keys, the log needs lost data,
+/// or the engine fails.
 pub async fn recover(
     config: &RaftConfig,
     engine: &Engine,
@@ -46,7 +54,7 @@ pub async fn recover(
     let regions = apply_logs(config, engine, log, store_id).await?;
     if is_alone && !has_all_keys(&regions) {
         return Err(refused(
-            "this store does not have all keys; name the other stores that are left with --survivors, or restore a backup",
+            "this store does not have all keys; list the other surviving stores with --survivors, or restore a backup",
         ));
     }
     let mut batch = log.batch();
@@ -67,7 +75,7 @@ pub async fn recover(
             .and_then(|state| RegionLocalState::decode(state).ok())
             .unwrap_or_default();
         let mut epoch = region.region_epoch.unwrap_or_default();
-        // Among several survivors an outdated replica must not win over a region that is well.
+        // With several survivors, a stale replica must not supersede a healthy region.
         epoch.conf_ver += if is_alone { EPOCH_LEAP } else { 1 };
         epoch.version += if is_alone { EPOCH_LEAP } else { 0 };
         let region = Some(Region { peers: vec![peer], region_epoch: Some(epoch), ..Region::clone(&region) });
@@ -79,7 +87,7 @@ pub async fn recover(
     Ok(Recovered { store_id, regions: count })
 }
 
-/// Who goes on alone, if the region cannot elect a leader any more.
+/// Returns the peer that becomes the only member, if the region can no longer elect a leader.
 fn heir(region: &Region, survives: impl Fn(StoreId) -> bool) -> Option<Peer> {
     let has_majority = |side| {
         let voters = || region.peers.iter().filter(|peer| [PeerRole::Voter, side].contains(&peer.role()));
@@ -101,7 +109,7 @@ fn has_all_keys(regions: &[Arc<Region>]) -> bool {
     !regions.is_empty() && starts == ends
 }
 
-/// Runs the store by itself until it has applied what is committed.
+/// Runs the store in isolation until it has applied all committed entries.
 async fn apply_logs(
     config: &RaftConfig,
     engine: &Engine,
@@ -126,14 +134,14 @@ async fn apply_logs(
             let applied = store.peer_state(region.id()).map_or(0, |state| state.applied_index);
             left += log.hard_state(region.id())?.map_or(0, |state| state.commit).saturating_sub(applied);
         }
-        // The pieces of a split appear a moment after it is applied.
+        // The new regions of a split appear shortly after it is applied.
         if before.replace((left, regions.len())) != Some((left, regions.len())) {
             since = Instant::now();
         } else if left == 0 {
             break Ok(regions);
         } else if since.elapsed() > STANDSTILL {
             break Err(Error::Corruption(format!(
-                "{left} entries need what only lost stores had; restore a backup"
+                "{left} entries depend on data that only the lost stores had; restore a backup"
             )));
         }
         tokio::time::sleep(Duration::from_millis(300)).await;

@@ -1,4 +1,5 @@
-//! Messages of other stores: to which peer they go, which peers they make and which they end.
+//! Routing of Raft messages from other stores, including the creation and destruction of the peers that they
+//! address.
 
 use raft::eraftpb::{Message, MessageType};
 use rutile_proto::ids::RegionId;
@@ -9,10 +10,10 @@ use super::StoreLoop;
 use crate::metrics;
 use crate::raftstore::peer::{Peer, is_initial};
 
-/// Votes kept for regions that a split will make here, at most.
+/// Maximum number of buffered vote requests.
 const PENDING_VOTES_MAX: usize = 1024;
 
-/// Votes asked for in regions that are not here yet, because this store has not applied a split.
+/// Vote requests for regions that do not exist here yet, because this store has not applied their split.
 #[derive(Default)]
 pub(super) struct PendingVotes(Vec<RaftMessage>);
 
@@ -25,7 +26,7 @@ impl PendingVotes {
         self.0.push(message.clone());
     }
 
-    /// Those for a region.
+    /// Removes and returns the requests for a region.
     pub(super) fn take(&mut self, region_id: RegionId) -> Vec<RaftMessage> {
         if self.0.is_empty() {
             return Vec::new();
@@ -36,7 +37,7 @@ impl PendingVotes {
     }
 }
 
-/// Raft's part of a message; `None` if it is broken.
+/// Decodes the raft-rs payload of a message. Returns `None` if it is corrupt.
 pub(super) fn decode(message: &RaftMessage) -> Option<Message> {
     let is_whole = message.checksum == 0 || message.checksum == crc32fast::hash(&message.message);
     protobuf::Message::parse_from_carllerche_bytes(&message.message).ok().filter(|_| is_whole)
@@ -47,7 +48,7 @@ impl StoreLoop {
         self.step_decoded(message, decode(message));
     }
 
-    /// The same with what [`decode`] has made of it.
+    /// Handles a message whose payload was already decoded by `decode`.
     pub(super) fn step_decoded(&mut self, message: &RaftMessage, raft: Option<Message>) {
         metrics::RAFT_MESSAGES_RECEIVED.inc();
         let (Some(from), Some(to)) = (message.from_peer, message.to_peer) else { return };
@@ -59,7 +60,7 @@ impl StoreLoop {
             return;
         }
         let Some(raft) = raft else {
-            tracing::warn!(region_id = %message.region_id(), store_id = %from.store_id(), "broken raft message");
+            tracing::warn!(region_id = %message.region_id(), store_id = %from.store_id(), "corrupt raft message");
             return;
         };
         if !self.find_or_make(message, &raft, &from, &to) {
@@ -85,7 +86,7 @@ impl StoreLoop {
         self.mark(message.region_id());
     }
 
-    /// Whether the addressed peer is here, perhaps since now.
+    /// Returns whether the addressed peer exists, creating it if appropriate.
     fn find_or_make(
         &mut self,
         message: &RaftMessage,
@@ -96,7 +97,7 @@ impl StoreLoop {
         let region_id = message.region_id();
         match self.peers.get(region_id).map(|p| p.id()) {
             Some(id) if id == to.id() => return true,
-            // A store has one peer of a region at a time: ours was replaced by a newer one.
+            // A store has one peer per region, so a higher ID means that the local peer was replaced.
             Some(id) if id < to.id() => {
                 self.destroy_replaced(region_id, message.region_epoch.unwrap_or_default());
                 return false;
@@ -109,7 +110,7 @@ impl StoreLoop {
             return false;
         }
         if self.ctx.registry.overlaps(&message.start_key, &message.end_key, region_id) {
-            // A region here will be split into it, or will be removed.
+            // An overlapping local region has yet to be split or removed.
             self.make_room(message);
             if is_vote {
                 self.votes.push(message);
@@ -128,11 +129,11 @@ impl StoreLoop {
         }
     }
 
-    /// Whether what the engine knows of a region allows to make a peer of it.
+    /// Returns whether the region's persisted state allows creating a peer.
     fn may_make(&mut self, message: &RaftMessage, from: &metapb::Peer, is_vote: bool) -> bool {
         let Some(state) = self.ctx.state_of(message.region_id()) else { return true };
         if state.state() != PeerState::Tombstone {
-            // A split has been applied; its peer is about to begin, and then answers.
+            // A split has been applied. Its peer is about to be created and will respond then.
             if is_vote {
                 self.votes.push(message);
             }
@@ -158,7 +159,7 @@ impl StoreLoop {
         false
     }
 
-    /// A member, or the placement driver, says that this peer is no member any more.
+    /// Handles a tombstone message, with which a member or PD reports that this peer was removed.
     fn on_gone(&mut self, message: &RaftMessage, to: &metapb::Peer) {
         let Some(peer) = self.peers.get(message.region_id()) else { return };
         let theirs = message.region_epoch.unwrap_or_default();
@@ -178,19 +179,19 @@ impl StoreLoop {
         let initialized = self.peers.get(region_id).is_some_and(|peer| peer.is_initialized());
         let state = self.ctx.state_of(region_id);
         if initialized && state.is_some_and(|state| state.state() == PeerState::Tombstone) {
-            // Another region has taken its range and data over; this thread is about to hear of it.
+            // A merge target has absorbed the range and data; this thread is about to be notified.
             return;
         }
         let Some(peer) = self.peers.get(region_id) else { return };
         if peer.is_applying() {
-            // Once the snapshot is in; whoever wants this to end will say so again.
+            // Wait for the snapshot to be applied. The sender will repeat its message.
             return;
         }
         let own = peer.id();
         let mut tombstone = (*peer.region).clone();
         let known = tombstone.region_epoch.unwrap_or_default();
         tombstone.peers.retain(|p| p.id() != own);
-        // A new peer is added in a later epoch than that in which this one was removed.
+        // The new peer was added in a later epoch than the one in which this peer was removed.
         let conf_ver = epoch.conf_ver.saturating_sub(1).max(known.conf_ver);
         tombstone.region_epoch =
             Some(metapb::RegionEpoch { conf_ver, version: epoch.version.max(known.version) });

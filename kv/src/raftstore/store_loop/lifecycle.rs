@@ -1,4 +1,4 @@
-//! Peers that begin (by a split or a snapshot), and peers that end.
+//! Peer lifecycle: creation by a split or snapshot, and destruction.
 
 use std::sync::Arc;
 
@@ -17,8 +17,9 @@ use crate::raftstore::region_error;
 use crate::raftstore::storage::peer_storage::INIT_LOG_INDEX;
 
 impl StoreLoop {
-    /// The new regions of this thread are registered first, so that every key has a region at all times; they serve nothing before
-    /// this thread's next round, when the original has published its smaller range.
+    /// Handles an applied split. This thread's new regions are registered first, so that every key always
+    /// belongs to a region. They serve nothing until the next round, by which time the original has published
+    /// its smaller range.
     pub(super) fn on_split(
         &mut self,
         region_id: RegionId,
@@ -36,11 +37,12 @@ impl StoreLoop {
         let term = self.peers.get(region_id).filter(|p| p.is_leader()).map(|p| p.term());
         let event = RegionEvent::Split { region_id, regions: regions.clone(), term };
         let ctx = Arc::clone(&self.ctx);
-        // The original may have been removed from this store since; its pieces were not.
+        // The original peer may have been removed from this store in the meantime, but the new regions were
+        // not.
         if let Some(peer) = self.peers.get(region_id) {
             ctx.tell_then(&event, || peer.on_split(&ctx, Arc::clone(original)));
         }
-        tracing::info!(%region_id, pieces = regions.len(), "region split");
+        tracing::info!(%region_id, regions = regions.len(), "region split");
         metrics::SPLITS.inc();
         let report = campaign || callback.is_some();
         let done = Arc::new(Done {
@@ -57,7 +59,7 @@ impl StoreLoop {
         self.after_round.push(Box::new(move || drop(done)));
     }
 
-    /// A peer that a split made. Votes for it may have come before.
+    /// Creates the peer of a split-off region and replays any buffered vote requests.
     pub(super) fn create(&mut self, region: Arc<metapb::Region>, campaign: bool) {
         let region_id = region.id();
         if self.peers.get(region_id).is_some_and(|p| p.is_initialized()) || self.clearing.contains(&region_id)
@@ -102,8 +104,8 @@ impl StoreLoop {
         }
     }
 
-    /// Ends a peer: its data is removed by another thread, its log once a tombstone is on disk. `tombstone`: the region in an epoch in
-    /// which the peer is no member.
+    /// Destroys a peer. The region worker deletes its data, and its log is deleted once the tombstone is
+    /// persisted. `tombstone` is the region at an epoch in which the peer is no longer a member.
     pub(super) fn destroy(&mut self, region_id: RegionId, tombstone: metapb::Region) {
         let Some(peer) = self.peers.remove(region_id) else { return };
         let region = Arc::clone(&peer.region);
@@ -133,7 +135,7 @@ impl StoreLoop {
                 peer.step_settled(&self.ctx, from, message);
                 self.mark(region_id);
             }
-            // A newer peer, or what is being cleared, keeps the range.
+            // The range stays reserved for a newer peer, or for a cleanup in progress.
             Some(_) => {}
             None if self.clearing.contains(&region_id) => {}
             None => self.ctx.registry.unreserve(region_id),
@@ -151,18 +153,18 @@ impl StoreLoop {
         self.mark(region_id);
     }
 
-    /// Followers that sleep hear of a dead leader only this way.
+    /// Wakes hibernating followers, which have no other way to learn that their leader is down.
     pub(super) fn on_store_unreachable(&mut self, store_id: StoreId) {
         let woken = self.peers.store_unreachable(store_id);
         woken.into_iter().for_each(|region_id| self.mark(region_id));
     }
 }
 
-/// Reports a split once the last of its regions was created.
+/// Reports a split when dropped, after the last of its regions has been created.
 struct Done {
     regions: Vec<Arc<metapb::Region>>,
     callback: parking_lot::Mutex<Option<AdminCallback>>,
-    /// Only the leader tells the placement driver.
+    /// Only the leader reports to PD.
     report: bool,
     ctx: Arc<StoreContext>,
 }

@@ -1,9 +1,10 @@
-//! The thread that writes a store thread's raft log while that one goes on: it hears followers, hands what is committed to the apply thread,
-//! and sends further entries.
+//! Asynchronous Raft log writer. While it writes, the store thread keeps handling follower responses,
+//! scheduling committed entries for apply and sending further entries.
 //!
-//! Only plain replication overlaps a write: proposals, appends and their answers within one term and epoch. Before anything else, ticks
-//! included, the store thread catches up ([`StoreLoop::catch_up_log`]), so that elections, snapshots, splits and merges find all on disk.
-//! A round in which no follower is waited for is written by the store thread itself, which saves two wake-ups.
+//! Only ordinary replication overlaps a write: proposals, appends and their responses within one term and
+//! epoch. Before anything else, including ticks, the store thread waits for the writer
+//! (`StoreLoop::wait_for_log`), so elections, snapshots, splits and merges find everything on disk. A round
+//! that awaits no follower is written by the store thread itself, which saves two wakeups.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -16,20 +17,20 @@ use crate::metrics;
 use crate::raftstore::messages::StoreMsg;
 use crate::raftstore::peer::Unwritten;
 
-/// One synced write at a time.
+/// Handle to the writer, which performs one synced write at a time.
 #[derive(Default)]
 pub(super) struct LogWriter {
-    /// Without a thread, as in the simulation, a batch is written when it is waited for.
+    /// Without a thread, as in the simulation, a batch is written when it is awaited.
     thread: Option<(Sender<RaftLogBatch>, Receiver<Result<()>>)>,
     deferred: Option<RaftLogBatch>,
-    /// Who waits for the write that is under way.
+    /// Readies waiting for the write in progress.
     writing: Option<Vec<Unwritten>>,
-    /// Who waits for the store thread's batch.
+    /// Readies waiting for the store thread's current batch.
     pub(super) next: Vec<Unwritten>,
 }
 
 impl LogWriter {
-    /// Whether raft has handed something over that is not known to be on disk.
+    /// Returns whether any `Ready` is not yet known to be persisted.
     pub(super) fn is_busy(&self) -> bool {
         self.writing.is_some() || !self.next.is_empty()
     }
@@ -39,20 +40,20 @@ fn write(log: &RaftLog, batch: &mut RaftLogBatch, sync: bool) -> Result<()> {
     if batch.is_empty() {
         return Ok(());
     }
-    edge!("raftstore::persist::before");
+    crash_point!("raftstore::persist::before");
     let start = Instant::now();
-    log.write(batch, sync && !planted!(AnswerBeforeSync))?;
+    log.write(batch, sync && !injected_bug!(AnswerBeforeSync))?;
     metrics::RAFT_LOG_WRITE_SECONDS.observe(start.elapsed().as_secs_f64());
-    edge!("raftstore::persist::after");
+    crash_point!("raftstore::persist::after");
     Ok(())
 }
 
 fn gone() -> Error {
-    Error::RaftLog("the log writer has ended".to_owned())
+    Error::RaftLog("the log writer has stopped".to_owned())
 }
 
 impl StoreLoop {
-    /// What the writer's thread runs. It ends with this loop.
+    /// Returns the body of the writer thread, which exits when this loop is dropped.
     pub(crate) fn log_writer(&mut self) -> impl FnOnce() + Send + use<> {
         let ((batches, taken), (tell, results)) = (bounded(1), bounded(1));
         self.writer.thread = Some((batches, results));
@@ -65,7 +66,7 @@ impl StoreLoop {
         }
     }
 
-    /// Has the batch written, unless it has to wait for the one before.
+    /// Submits the batch to the writer, unless the previous write is still in progress.
     pub(super) fn write_behind(&mut self) -> Result<()> {
         if self.writer.writing.is_some() {
             return Ok(());
@@ -85,7 +86,7 @@ impl StoreLoop {
         Ok(())
     }
 
-    /// Takes note of the end of the write that is under way; without `wait` only if it has ended.
+    /// Completes the write in progress. Without `wait`, does so only if it has already finished.
     pub(super) fn end_write(&mut self, wait: bool) -> Result<()> {
         match &self.writer.thread {
             Some((_, results)) if self.writer.writing.is_some() && (wait || !results.is_empty()) => {
@@ -101,7 +102,7 @@ impl StoreLoop {
         Ok(())
     }
 
-    /// Writes the batch on this thread, behind what is under way.
+    /// Writes the batch on this thread, after the write in progress.
     pub(super) fn write_all(&mut self) -> Result<()> {
         self.end_write(true)?;
         write(&self.ctx.raft_log, &mut self.batch, std::mem::take(&mut self.sync))?;
@@ -110,7 +111,7 @@ impl StoreLoop {
         Ok(())
     }
 
-    /// Returns when all that raft has handed over is on disk; `false` if the disk has failed.
+    /// Waits until every `Ready` is persisted. Returns false if the disk has failed.
     pub(super) fn catch_up_log(&mut self) -> bool {
         !self.writer.is_busy()
             || self.watched(Self::write_all).map_err(|error| self.ctx.engine.fail(error)).is_ok()

@@ -1,4 +1,4 @@
-//! Merges: between the source and the target of one store.
+//! Coordinates a merge between the source and target peers on one store.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -39,19 +39,19 @@ impl StoreLoop {
         }
     }
 
-    /// A target waits for its source.
+    /// Makes the source catch up for a target that is waiting for it.
     pub(super) fn catch_up(&mut self, region_id: RegionId, target_id: RegionId, commit: &CommitMergeCommand) {
         match self.peers.get(region_id) {
             Some(peer) if !peer.is_applying() => {
                 peer.catch_up(&self.ctx, target_id, commit);
                 self.mark(region_id);
             }
-            // A split or a snapshot is about to make it: the target looks again after a while.
+            // A split or snapshot is about to create the source. The target checks again on the next tick.
             _ => self.waiting_targets.push(target_id),
         }
     }
 
-    /// The target has the source's range before the source is gone: every key has a region at all times.
+    /// Extends the target before removing the source, so that every key always belongs to a region.
     pub(super) fn on_merge_committed(
         &mut self,
         region_id: RegionId,
@@ -78,12 +78,12 @@ impl StoreLoop {
         }
     }
 
-    /// The source of a merge: its data stays.
+    /// Destroys the source peer of a merge, keeping its data.
     pub(super) fn on_merged(&mut self, region_id: RegionId, tombstone: metapb::Region) {
         let Some(peer) = self.peers.remove(region_id) else { return };
         let region = Arc::clone(&peer.region);
         self.clearing.insert(region_id);
-        // What was proposed behind the prepare is not applied anywhere.
+        // Entries proposed after the prepare are never applied on any store.
         peer.end(&self.ctx, &region_error::region_not_found(region_id));
         let task = ClearTask { region_id, tombstone, target: None, keep_data: true, old: None };
         let _ = self.ctx.applier_of(region_id).send(ApplyMsg::Clear(task));

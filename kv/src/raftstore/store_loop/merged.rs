@@ -1,7 +1,9 @@
-//! Sources of merges that this store missed: how they end, and how those who have their ranges now come here.
+//! Cleanup after merges that this store missed: destroys stale source peers so that the new owners of their
+//! ranges can be created here.
 //!
-//! A region that other stores have merged serves nothing any more, but the target here may still have to take it over by its log. Unless
-//! it does, the region ends. A target that finds its source gone all the same asks its leader for a snapshot.
+//! A region that other stores have merged serves no requests, but the local target may still need it to apply
+//! `CommitMerge` from its log. Otherwise the source is destroyed. A target that nevertheless finds its source
+//! missing requests a snapshot from its leader.
 
 use rutile_proto::ids::RegionId;
 use rutile_proto::metapb;
@@ -12,7 +14,7 @@ use crate::raftstore::messages::StoreMsg;
 use crate::raftstore::registry::Merged;
 
 impl StoreLoop {
-    /// Another store says that it has merged a region.
+    /// Handles another store's report that a region was merged.
     pub(super) fn on_merged_elsewhere(
         &mut self,
         region_id: RegionId,
@@ -33,13 +35,14 @@ impl StoreLoop {
         }
     }
 
-    /// Whether the target of a merge (as it was right after it) may still take over its source here by its log; `late`: a target that
-    /// is not here would have come by now.
+    /// Returns whether the local target may still absorb the source by applying its log. `target` is the
+    /// region immediately after the merge. `timed_out` means that a missing target would have appeared by
+    /// now.
     fn is_awaited(&self, target: &metapb::Region, late: bool) -> bool {
         let epoch = |r: &metapb::Region| r.region_epoch.unwrap_or_default();
         let has_peer = || !late && target.peers.iter().any(|p| p.store_id() == self.ctx.store_id);
         let Some(state) = self.ctx.state_of(target.id()) else {
-            // A split that is not applied yet may make it.
+            // An unapplied split may still create the target.
             return has_peer();
         };
         let known = state.region.as_ref().map(epoch).unwrap_or_default();
@@ -49,7 +52,7 @@ impl StoreLoop {
         }
     }
 
-    /// Regions here that others have merged do not stand in the way of who has their ranges now.
+    /// Destroys local regions that were merged elsewhere and that block the new owner of their range.
     pub(super) fn make_room(&self, message: &RaftMessage) {
         let version = message.region_epoch.unwrap_or_default().version;
         for (region_id, merged) in self.ctx.registry.merged_in(&message.start_key, &message.end_key) {
@@ -61,12 +64,12 @@ impl StoreLoop {
         }
     }
 
-    /// Ends the source of a merge that this store missed.
+    /// Destroys the source of a merge that this store missed.
     pub(super) fn end_merged(&mut self, region_id: RegionId) {
         let state = self.ctx.state_of(region_id).map(|state| state.state());
         let Some(peer) = self.peers.get(region_id) else { return };
         if (peer.is_initialized() && state == Some(PeerState::Tombstone)) || peer.is_applying() {
-            // The target is about to say that it has taken the range over, or a snapshot comes first.
+            // The target is about to report that it absorbed the range, or a snapshot must finish first.
             return;
         }
         let Some(merged) = peer.handle.merged.lock().as_deref().cloned() else { return };
@@ -80,7 +83,7 @@ impl StoreLoop {
         self.destroy(region_id, tombstone);
     }
 
-    /// An entry cannot be applied here, as the source of a merge is gone, or a table file was never here.
+    /// Handles an entry that cannot be applied here because a merge source or an SST file is missing.
     pub(super) fn on_snapshot_needed(&mut self, region_id: RegionId) {
         if let Some(peer) = self.peers.get(region_id) {
             peer.need_snapshot();

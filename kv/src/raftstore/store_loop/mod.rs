@@ -1,8 +1,9 @@
-//! A store thread: drives the raft groups of its regions in rounds.
+//! The event loop of a store thread, which drives the Raft groups of its regions in rounds.
 //!
-//! A round takes all messages that have come, lets every touched peer put its entries into one batch, writes that batch with one sync,
-//! and finishes the peers. While the disk syncs, the next round's proposals queue up: many clients share one sync.
-//! Where followers answer meanwhile, the [`log_writer`] waits for the disk instead.
+//! A round drains the queued messages, collects the entries of all affected peers in one batch, writes it
+//! with a single sync, and then finishes each peer. Proposals for the next round queue up during the sync, so
+//! many clients share one sync (group commit). When followers can respond in the meantime, the `log_writer`
+//! thread performs the write instead.
 
 mod incoming;
 mod lifecycle;
@@ -31,34 +32,34 @@ use super::peer::{Peer, PendingReady};
 use super::region_error;
 use crate::engine::{RaftLogBatch, Result};
 
-/// Messages taken per round, at most.
+/// Maximum number of messages handled per round.
 const MESSAGES_MAX: usize = 4096;
-/// How long a thread without ticking peers sleeps at most.
+/// Maximum sleep time of a thread that has no ticking peers.
 const IDLE: Duration = Duration::from_secs(10);
 
-/// One store thread.
+/// The state of one store thread.
 pub(crate) struct StoreLoop {
     ctx: Arc<StoreContext>,
     index: usize,
     rx: Receiver<StoreMsg>,
     peers: Peers,
-    /// Peers whose clock runs, or that hold entries in memory until they are applied.
+    /// Peers that are ticking, or that cache entries until they are applied.
     awake: BTreeSet<RegionId>,
-    /// Peers to look at in this round.
+    /// Peers to poll in this round.
     pending: Vec<RegionId>,
     batch: RaftLogBatch,
     sync: bool,
     writer: LogWriter,
-    /// Nothing but replication has happened since the last round.
+    /// Only ordinary replication has happened since the last round.
     is_plain: bool,
-    /// Of the store's clock.
+    /// Time of the next tick, by the store's clock.
     next_tick: Duration,
-    /// Called after the next round, when new peers have published that they lead.
+    /// Callbacks to run after the next round, when new peers have published their leadership.
     after_round: Vec<Box<dyn FnOnce() + Send>>,
     /// Regions whose data is being removed.
     clearing: AHashSet<RegionId>,
     votes: PendingVotes,
-    /// Targets of merges whose source is not here yet.
+    /// Merge targets whose source peer is not yet on this store.
     waiting_targets: Vec<RegionId>,
 }
 
@@ -84,7 +85,7 @@ impl StoreLoop {
         }
     }
 
-    /// Adds a peer found on disk, before the loop runs.
+    /// Adds a peer loaded from disk, before the loop starts.
     pub(crate) fn add(&mut self, mut peer: Peer) {
         peer.set_loaded(&self.ctx);
         peer.register(&self.ctx);
@@ -96,7 +97,7 @@ impl StoreLoop {
         self.mark(region_id);
     }
 
-    /// Runs until told to stop or until the disk fails. `started` is called after the first round.
+    /// Runs until it is stopped or the disk fails. `started` is called after the first round.
     pub(crate) fn run(mut self, started: impl FnOnce()) {
         let mut started = Some(started);
         loop {
@@ -113,7 +114,7 @@ impl StoreLoop {
         }
     }
 
-    /// Waits for messages or the next tick, and takes them. `false` when told to stop.
+    /// Waits for messages or the next tick and handles them. Returns false if the thread must stop.
     fn wait(&mut self) -> bool {
         if self.pending.is_empty() {
             let timeout = self.next_tick.saturating_sub(self.ctx.clock.now());
@@ -130,7 +131,7 @@ impl StoreLoop {
         self.take(MESSAGES_MAX)
     }
 
-    /// Takes messages that have come, and the tick if it is time. `false` when told to stop.
+    /// Handles queued messages and a due tick. Returns false if the thread must stop.
     pub(crate) fn take(&mut self, messages_max: usize) -> bool {
         for _ in 0..messages_max {
             match self.rx.try_recv() {
@@ -151,7 +152,7 @@ impl StoreLoop {
         true
     }
 
-    /// Whether a round would do something.
+    /// Returns whether a round would have work to do.
     #[cfg(test)]
     pub(crate) fn has_work(&self) -> bool {
         !self.pending.is_empty() || !self.rx.is_empty() || self.ctx.clock.now() >= self.next_tick
@@ -185,24 +186,24 @@ impl StoreLoop {
             self.ctx.clock.now() + if self.awake.is_empty() { IDLE } else { self.ctx.config.tick.0 };
     }
 
-    /// To be looked at in this round; its clock runs until it has nothing to do.
+    /// Schedules a peer for this round. It keeps ticking until it is idle.
     fn mark(&mut self, region_id: RegionId) {
         if let Some(peer) = self.peers.get(region_id)
             && !peer.is_pending
         {
             peer.is_pending = true;
             self.pending.push(region_id);
-            // Also one that sleeps on: it may rest again.
+            // Include hibernating peers, so that they can be unloaded again.
             self.awake.insert(region_id);
         }
     }
 
-    /// One write for all peers that have something to persist.
+    /// Runs one round, with a single write for all peers that have state to persist.
     pub(crate) fn round(&mut self) -> Result<()> {
         self.watched(Self::work)
     }
 
-    /// Does what may take long: see `worker/pulse.rs`.
+    /// Runs potentially slow work while recording its start time for the stall heartbeat worker.
     fn watched(&mut self, work: fn(&mut Self) -> Result<()>) -> Result<()> {
         let begun = self.ctx.clock.now().as_nanos() as u64;
         self.ctx.rounds[self.index].store(begun.max(1), Ordering::Relaxed);
@@ -241,7 +242,7 @@ impl StoreLoop {
         Ok(())
     }
 
-    /// Ends a round before its write.
+    /// Finishes a round without waiting for its write.
     fn go_on(&mut self, readies: Vec<PendingReady>) -> Result<()> {
         for ready in readies {
             if let Some(peer) = self.peers.get(ready.region_id) {
@@ -251,18 +252,19 @@ impl StoreLoop {
         self.write_behind()
     }
 
-    /// More than replication happens: this round is written at once, behind all earlier ones. `false` if the disk has failed.
+    /// Prepares for an event other than ordinary replication: waits for earlier writes and makes this round
+    /// synchronous. Returns false if the disk has failed.
     fn end_plain(&mut self) -> bool {
         self.is_plain = false;
         self.catch_up_log()
     }
 
-    /// `false` for the message to stop, and when the disk has failed.
+    /// Handles one message. Returns false on `Stop` or if the disk has failed.
     fn handle(&mut self, msg: StoreMsg) -> bool {
         let is_plain = match &msg {
             StoreMsg::Propose { callback, .. } => matches!(callback, Callback::Write(_)),
             StoreMsg::Applied { results, .. } => results.is_empty(),
-            // Of messages of other stores it shows when they are decoded.
+            // Raft messages are classified after they are decoded.
             StoreMsg::Written
             | StoreMsg::Raft(_)
             | StoreMsg::ReadIndex { .. }
@@ -425,7 +427,7 @@ impl StoreLoop {
             if let Err(error) = self.batch.truncate(region_id, &truncated) {
                 self.ctx.engine.fail(error);
             }
-            // Also keeps the rule that nothing unsynced precedes something synced.
+            // This also maintains the rule that no unsynced record precedes a synced one.
             self.sync = true;
         }
     }

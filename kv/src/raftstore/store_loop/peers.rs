@@ -1,4 +1,4 @@
-//! The peers of one store thread: those that have something to do, and those that rest.
+//! The peers of one store thread, both active and unloaded.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use rutile_proto::ids::{RegionId, StoreId};
 use crate::raftstore::context::StoreContext;
 use crate::raftstore::peer::{Peer, Resting};
 
-/// The peers by region. Whoever asks for a resting one gets it awake.
+/// Peers by region ID. An unloaded peer is reloaded on access.
 pub(super) struct Peers {
     ctx: Arc<StoreContext>,
     active: AHashMap<RegionId, Box<Peer>>,
@@ -20,7 +20,7 @@ impl Peers {
         Self { ctx, active: AHashMap::new(), resting: AHashMap::new() }
     }
 
-    /// A region's peer; `None` if there is none, or if the store is failing.
+    /// Returns a region's peer, or `None` if there is none or reloading it failed.
     pub(super) fn get(&mut self, region_id: RegionId) -> Option<&mut Peer> {
         if let Some(resting) = self.resting.remove(&region_id) {
             match Peer::resume(&self.ctx, &resting) {
@@ -40,13 +40,13 @@ impl Peers {
         self.active.remove(&region_id)
     }
 
-    /// Lets a peer rest, if it can.
+    /// Unloads a peer if it is idle.
     pub(super) fn rest(&mut self, region_id: RegionId) {
         let resting = self.active.get(&region_id).and_then(|peer| peer.rest(&self.ctx));
         if let Some(resting) = resting {
             self.active.remove(&region_id);
             self.resting.insert(region_id, Box::new(resting));
-            // What many peers needed while they began.
+            // Release the capacity that was needed when many peers were active at startup.
             let left = self.active.len();
             if left * 4 < self.active.capacity() {
                 self.active.shrink_to(left * 2);
@@ -54,7 +54,7 @@ impl Peers {
         }
     }
 
-    /// Wakes the peers whose leader is on a store that is gone; returns which were asleep.
+    /// Wakes the hibernating peers whose leader is on an unreachable store, and returns their region IDs.
     pub(super) fn store_unreachable(&mut self, store_id: StoreId) -> Vec<RegionId> {
         let resting = self.resting.iter().filter(|(_, p)| p.follows(store_id)).map(|(id, _)| *id);
         let mut concerned: Vec<RegionId> = resting.chain(self.active.keys().copied()).collect();

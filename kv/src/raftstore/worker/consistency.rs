@@ -1,4 +1,4 @@
-//! Lets the replicas of the regions led here be compared, a few regions at a time.
+//! Periodically triggers replica consistency checks for the regions that this store leads.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,10 +6,10 @@ use std::time::Duration;
 use crate::raftstore::context::StoreContext;
 use crate::raftstore::messages::StoreMsg;
 
-/// Between two regions, so that reading them does not disturb.
+/// Delay between regions, to limit the impact of the scans.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// Looks at all regions from time to time.
+/// Checks all locally led regions at the configured interval.
 pub(super) async fn run(ctx: Arc<StoreContext>) {
     let interval = ctx.config.consistency_check_interval.0;
     if interval.is_zero() {

@@ -1,6 +1,6 @@
-//! Looks at the room on the disk: a full one would end the store. When less is left than the reserve, writes are refused, but for those
-//! that free some room or end what has begun; they may use most of the reserve. Reads, replication and the removal of whole ranges always go
-//! on.
+//! Disk space monitor. A full disk would stop the store, so writes are rejected once free space falls below
+//! the reserve. Writes that free space or finish a transaction may use most of the reserve. Reads,
+//! replication and range destruction are always allowed.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -10,7 +10,7 @@ use crate::raftstore::context::StoreContext;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Looks from time to time.
+/// Refreshes the free space periodically.
 pub(super) async fn run(ctx: Arc<StoreContext>) {
     let mut ticks = tokio::time::interval(INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -20,7 +20,7 @@ pub(super) async fn run(ctx: Arc<StoreContext>) {
     }
 }
 
-/// Looks once.
+/// Refreshes the free space once.
 pub(in crate::raftstore) fn look(ctx: &StoreContext) {
     let Ok(available) = fs2::available_space(ctx.engine.dir()) else { return };
     let full = available < ctx.config.disk_reserve.bytes();
@@ -29,9 +29,9 @@ pub(in crate::raftstore) fn look(ctx: &StoreContext) {
     if full != was_full {
         let store_id = ctx.store_id;
         if full {
-            tracing::error!(%store_id, available, "too little room on the disk: writes are refused");
+            tracing::error!(%store_id, available, "disk space is low: rejecting writes");
         } else {
-            tracing::info!(%store_id, available, "there is room on the disk again");
+            tracing::info!(%store_id, available, "disk space has recovered: accepting writes");
         }
     }
 }

@@ -11,22 +11,22 @@ use crate::raftstore::command::{self, Command};
 use crate::raftstore::context::StoreContext;
 use crate::raftstore::storage::ingest::{IngestedFiles, dir, file_of};
 
-/// After so long nobody will ask for a file any more.
+/// Age after which an unreferenced file is deleted.
 const UNUSED_MAX: Duration = Duration::from_secs(3600);
-/// So long after its start a store has the entries that it missed.
+/// Time after startup within which a store is expected to catch up on missed entries.
 const CATCHING_UP: Duration = Duration::from_secs(600);
-/// Log read at a time.
+/// Number of log bytes read at a time.
 const LOG_PAGE_BYTES: usize = 1 << 20;
 
 impl IngestedFiles {
     /// Removes the files that no restart would need.
     pub(super) fn remove_flushed(&self, ctx: &StoreContext) -> Result<()> {
-        // Not in the loop's head: the lock would be held all through it.
+        // Do not lock in the loop header: the guard would be held for the whole loop.
         let all = self.take();
         let mut ended = ahash::AHashSet::new();
         for ingested in all {
             if ctx.registry.get(ingested.region_id).is_none() {
-                // Until the region's end is flushed, a restart brings it back.
+                // Until the region's removal is flushed, a restart would bring it back.
                 if ended.insert(ingested.region_id) {
                     ctx.engine.flush()?;
                 }
@@ -42,8 +42,8 @@ impl IngestedFiles {
     }
 }
 
-/// Removes files that no entry names which is, or may yet be, applied again. `at_start`: only unfinished ones, as another store's
-/// log may name the others.
+/// Removes files that are not referenced by any entry that may still be applied or replayed. With `at_start`,
+/// removes only partial uploads, because another store's log may reference the complete ones.
 pub(in crate::raftstore) fn remove_unused(ctx: &StoreContext, at_start: bool) -> Result<()> {
     let Ok(entries) = std::fs::read_dir(dir(&ctx.engine)) else { return Ok(()) };
     for entry in entries.flatten() {
@@ -69,7 +69,7 @@ pub(in crate::raftstore) fn remove_unused(ctx: &StoreContext, at_start: bool) ->
     Ok(())
 }
 
-/// Whether an entry whose effect is not flushed names a file.
+/// Returns whether an entry whose effect is not yet flushed references the file.
 fn is_named(ctx: &StoreContext, region_id: RegionId, name: &str) -> Result<bool> {
     let Some(last) = ctx.raft_log.last_index(region_id)? else { return Ok(false) };
     let truncated = ctx.raft_log.truncated(region_id)?.map_or(0, |truncated| truncated.index);
@@ -77,7 +77,7 @@ fn is_named(ctx: &StoreContext, region_id: RegionId, name: &str) -> Result<bool>
     while next <= last {
         let entries = match ctx.raft_log.entries(region_id, next, last + 1, Some(LOG_PAGE_BYTES)) {
             Ok(entries) if !entries.is_empty() => entries,
-            // Cut off meanwhile.
+            // The log was truncated concurrently.
             _ => return Ok(true),
         };
         for entry in &entries {

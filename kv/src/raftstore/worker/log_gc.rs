@@ -1,7 +1,7 @@
-//! Cuts raft logs off where their effects are safely in table files, and removes raft-engine's old files.
+//! Raft log GC: truncates logs whose effects are flushed to SST files, and purges old raft-engine files.
 //!
-//! Invariant: a log is never cut above its region's flushed applied index, because RocksDB has no write-ahead log: a crash takes
-//! the memtables, and what they held is applied again from the raft log.
+//! Invariant: a log is never truncated beyond its region's flushed applied index. RocksDB runs without a
+//! write-ahead log, so a crash loses the memtables, and their contents are replayed from the Raft log.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use crate::raftstore::context::StoreContext;
 use crate::raftstore::keys;
 use crate::raftstore::messages::StoreMsg;
 
-/// Looks at all logs from time to time.
+/// Runs log GC periodically.
 pub(super) async fn run(ctx: Arc<StoreContext>) {
     let mut ticks = tokio::time::interval(ctx.config.log_gc_interval.0);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -56,7 +56,7 @@ fn collect(ctx: &StoreContext, cut: &mut AHashMap<RegionId, u64>) -> Result<()> 
     }
     let in_the_way = ctx.raft_log.purge()?;
     if !in_the_way.is_empty() {
-        // Their oldest entries are not flushed, or are kept for followers that no longer matter.
+        // Their oldest entries are unflushed, or are retained for followers that lag too far behind.
         ctx.engine.flush()?;
         for region_id in in_the_way {
             truncate(ctx, region_id, flushed_index(ctx, region_id)?, true);
@@ -65,7 +65,8 @@ fn collect(ctx: &StoreContext, cut: &mut AHashMap<RegionId, u64>) -> Result<()> 
     Ok(())
 }
 
-/// Cuts every log off, `keep` entries below what is flushed; `force`: even where a follower needs more.
+/// Truncates every log to `keep` entries below its flushed index. With `force`, does so even if a follower
+/// still needs the entries.
 pub(crate) fn truncate_all(ctx: &StoreContext, keep: u64, force: bool) {
     for handle in ctx.registry.all() {
         match flushed_index(ctx, handle.region_id) {
@@ -79,7 +80,7 @@ fn truncate(ctx: &StoreContext, region_id: RegionId, index: u64, force: bool) {
     let _ = ctx.store_of(region_id).send(StoreMsg::Truncate { region_id, index, force });
 }
 
-/// The index up to which a crash now would lose nothing.
+/// Returns the applied index that would survive a crash now.
 pub(in crate::raftstore) fn flushed_index(ctx: &StoreContext, region_id: RegionId) -> Result<u64> {
     let Some(state) = ctx.engine.get_flushed(Cf::Raft, &keys::apply_state(region_id))? else { return Ok(0) };
     let state = RaftApplyState::decode(state).map_err(|_| {

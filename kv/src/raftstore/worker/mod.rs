@@ -1,4 +1,5 @@
-//! Work beside the raft threads: the placement driver, size checks, log GC.
+//! Background workers of the raftstore: PD heartbeats, split checks, log GC, disk monitoring and consistency
+//! checks.
 
 mod consistency;
 pub(super) mod disk;
@@ -45,7 +46,7 @@ impl Workers {
         Ok(Self { tasks })
     }
 
-    /// Returns when they are gone, and with them their hold on the engines.
+    /// Stops the workers and waits until they have released the engines.
     pub(super) async fn stop(self) {
         for task in self.tasks {
             task.abort();

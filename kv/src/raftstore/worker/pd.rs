@@ -1,4 +1,4 @@
-//! What the placement driver hears of this store, and what it asks for.
+//! PD worker: sends store and region heartbeats, and executes the operator steps that PD returns.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -24,14 +24,14 @@ use crate::raftstore::messages::{PdEvent, StoreMsg};
 use crate::raftstore::registry::{RegionHandle, data_range};
 
 const RETRY: Duration = Duration::from_secs(1);
-/// Heartbeats on their way to the placement driver, at most.
+/// Maximum number of region heartbeats queued for PD.
 const QUEUE_MAX: usize = 1024;
 
 fn now_s() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
 }
 
-/// Tells how the store is, from time to time.
+/// Sends store heartbeats periodically.
 pub(super) async fn store_heartbeats(ctx: Arc<StoreContext>, pd: Arc<dyn PdClient>, start_time_s: u32) {
     let mut ticks = tokio::time::interval(ctx.config.store_heartbeat_interval.0);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -40,7 +40,7 @@ pub(super) async fn store_heartbeats(ctx: Arc<StoreContext>, pd: Arc<dyn PdClien
         ticks.tick().await;
         let (now, totals) = (now_s(), Totals::of(&ctx));
         let mut stats = store_stats(&ctx, start_time_s, last, now);
-        // A peer that left took its part along: the sums may be smaller.
+        // The totals can decrease when a peer is removed.
         stats.bytes_written = totals.written.0.saturating_sub(told.written.0);
         stats.keys_written = totals.written.1.saturating_sub(told.written.1);
         stats.bytes_read = totals.read.0.saturating_sub(told.read.0);
@@ -52,7 +52,7 @@ pub(super) async fn store_heartbeats(ctx: Arc<StoreContext>, pd: Arc<dyn PdClien
     }
 }
 
-/// Bytes and keys that went through all peers of a store.
+/// Total bytes and keys across all peers of a store.
 #[derive(Default)]
 struct Totals {
     written: (u64, u64),
@@ -88,7 +88,7 @@ fn store_stats(ctx: &StoreContext, start_time: u32, from: u64, to: u64) -> pdpb:
     }
 }
 
-/// Sends region heartbeats and reports of splits; does what the answers ask for.
+/// Sends region heartbeats and split reports, and executes PD's responses.
 pub(super) async fn region_heartbeats(
     ctx: Arc<StoreContext>,
     pd: Arc<dyn PdClient>,
@@ -98,7 +98,7 @@ pub(super) async fn region_heartbeats(
         let (tx, rx) = mpsc::channel(QUEUE_MAX);
         match pd.region_heartbeats(rx).await {
             Ok(answers) => session(&ctx, &pd, &mut events, tx, answers).await,
-            Err(error) => tracing::warn!(%error, "no stream for region heartbeats"),
+            Err(error) => tracing::warn!(%error, "failed to open the region heartbeat stream"),
         }
         if events.is_closed() {
             return;
@@ -109,9 +109,10 @@ pub(super) async fn region_heartbeats(
 
 type Answers = futures::stream::BoxStream<'static, crate::pd_client::Result<pdpb::RegionHeartbeatResponse>>;
 
-/// One stream's life. It begins with a heartbeat of every region led here.
+/// Runs one heartbeat stream, starting with a heartbeat for every locally led region.
 ///
-/// Answers are heard while heartbeats wait for room: the placement driver may take none before its answers are gone.
+/// Responses are read while heartbeats wait for queue space, because PD may not accept more heartbeats until
+/// its responses are consumed.
 async fn session(
     ctx: &Arc<StoreContext>,
     pd: &Arc<dyn PdClient>,
@@ -127,11 +128,11 @@ async fn session(
             _ = ticks.tick() => {
                 due.regions.extend(ctx.registry.all().iter().map(|handle| handle.published().region.id()));
             }
-            room = tx.reserve(), if !due.regions.is_empty() => {
-                let Ok(room) = room else { return };
+            permit = tx.reserve(), if !due.regions.is_empty() => {
+                let Ok(permit) = permit else { return };
                 let handle = due.next().and_then(|region_id| ctx.registry.get(region_id));
                 if let Some(heartbeat) = handle.and_then(|handle| heartbeat(ctx, &handle)) {
-                    room.send(heartbeat);
+                    permit.send(heartbeat);
                 }
             }
             event = events.recv() => match event {
@@ -139,7 +140,7 @@ async fn session(
                 Some(PdEvent::Split { regions }) => {
                     let regions = regions.iter().map(|r| (**r).clone()).collect();
                     if let Err(error) = pd.report_batch_split(regions).await {
-                        tracing::info!(%error, "the split was not reported; heartbeats will tell");
+                        tracing::info!(%error, "failed to report the split; heartbeats will report it");
                     }
                 }
                 Some(PdEvent::IsMember { region_id, peer }) => {
@@ -148,11 +149,11 @@ async fn session(
             }
                 None => return,
             },
-            answer = answers.next() => match answer {
+            response = answers.next() => match response {
                 Some(Ok(answer)) if asks_for_news(&answer) => drop(due.regions.insert(answer.region_id())),
-                Some(Ok(answer)) => act(ctx, pd, answer),
+                Some(Ok(response)) => act(ctx, pd, response),
                 Some(Err(error)) => {
-                    tracing::warn!(%error, "the stream of region heartbeats broke");
+                    tracing::warn!(%error, "the region heartbeat stream failed");
                     return;
                 }
                 None => return,
@@ -161,7 +162,7 @@ async fn session(
     }
 }
 
-/// Regions whose heartbeats are to be sent, each once.
+/// The set of regions that are due for a heartbeat.
 #[derive(Default)]
 struct Due {
     regions: BTreeSet<RegionId>,
@@ -169,7 +170,7 @@ struct Due {
 }
 
 impl Due {
-    /// They take turns.
+    /// Takes the next region in round-robin order.
     fn next(&mut self) -> Option<RegionId> {
         let later = self.regions.range(RegionId(self.last.get().saturating_add(1))..).next();
         self.last = later.or(self.regions.first()).copied()?;
@@ -177,7 +178,8 @@ impl Due {
     }
 }
 
-/// What was counted begins at nothing after a start, a split or a snapshot: then the files know more.
+/// Estimates a region's size. The counters restart at zero after a restart, split or snapshot, so the SST
+/// estimate is a lower bound.
 fn size_bytes(ctx: &StoreContext, handle: &RegionHandle, region: &metapb::Region) -> u64 {
     let counted =
         handle.approximate_size.load(Ordering::Relaxed) + handle.unchecked_bytes.load(Ordering::Relaxed);
@@ -185,7 +187,7 @@ fn size_bytes(ctx: &StoreContext, handle: &RegionHandle, region: &metapb::Region
     counted.max(ctx.engine.approximate_size_bytes(&start, &end))
 }
 
-/// What the placement driver is told of a region, if it is led here.
+/// Builds the heartbeat of a region, if this store leads it.
 fn heartbeat(ctx: &StoreContext, handle: &RegionHandle) -> Option<pdpb::RegionHeartbeatRequest> {
     let published = handle.published();
     if !published.is_leader {
@@ -214,7 +216,7 @@ fn heartbeat(ctx: &StoreContext, handle: &RegionHandle) -> Option<pdpb::RegionHe
     })
 }
 
-/// An answer without a step: the region's heartbeat is wanted at once.
+/// Returns whether a response has no operator step, which requests an immediate heartbeat.
 fn asks_for_news(answer: &pdpb::RegionHeartbeatResponse) -> bool {
     answer.region_id() != RegionId::UNSET
         && answer.header.as_ref().is_none_or(|header| header.error.is_none())
@@ -225,7 +227,7 @@ fn asks_for_news(answer: &pdpb::RegionHeartbeatResponse) -> bool {
         && answer.split_region.is_none()
 }
 
-/// One step of an operator, if it is still meant for the region as it is.
+/// Executes one operator step, if the region's leader and epoch still match.
 fn act(ctx: &Arc<StoreContext>, pd: &Arc<dyn PdClient>, mut answer: pdpb::RegionHeartbeatResponse) {
     let Some(handle) = ctx.registry.get(answer.region_id()) else { return };
     let published = handle.published();
@@ -240,14 +242,14 @@ fn act(ctx: &Arc<StoreContext>, pd: &Arc<dyn PdClient>, mut answer: pdpb::Region
         tokio::spawn(async move {
             let keys = if step.keys.is_empty() { middle(&ctx, &published.region).await } else { step.keys };
             if let Err(error) = split::split(&ctx, &*pd, &published, keys).await {
-                tracing::info!(region_id = %published.region.id(), ?error, "the split asked for did not happen");
+                tracing::info!(region_id = %published.region.id(), ?error, "the requested split failed");
             }
         });
     } else if let Some(changes) = changes_of(&answer) {
         let (region_id, epoch) = (answer.region_id(), answer.region_epoch);
         let callback = Box::new(move |result: RegionResult<_>| {
             if let Err(error) = result {
-                tracing::info!(%region_id, ?error, "the change of members asked for did not happen");
+                tracing::info!(%region_id, ?error, "the requested membership change failed");
             }
         });
         let _ = ctx.store_of(region_id).send(StoreMsg::ChangePeers { region_id, epoch, changes, callback });
@@ -255,21 +257,21 @@ fn act(ctx: &Arc<StoreContext>, pd: &Arc<dyn PdClient>, mut answer: pdpb::Region
         let (region_id, epoch) = (answer.region_id(), answer.region_epoch);
         let callback = Box::new(move |result: RegionResult<_>| {
             if let Err(error) = result {
-                tracing::info!(%region_id, ?error, "the merge asked for did not begin");
+                tracing::info!(%region_id, ?error, "the requested merge failed to start");
             }
         });
         let _ = ctx.store_of(region_id).send(StoreMsg::PrepareMerge { region_id, epoch, target, callback });
     }
 }
 
-/// Where to split a region of which nobody says where.
+/// Finds the midpoint of a region, for a split request without keys.
 async fn middle(ctx: &Arc<StoreContext>, region: &Arc<metapb::Region>) -> Vec<Bytes> {
     let (ctx, region) = (Arc::clone(ctx), Arc::clone(region));
     let found = tokio::task::spawn_blocking(move || split_check::middle(&ctx, &region)).await;
     found.ok().and_then(Result::ok).flatten().into_iter().collect()
 }
 
-/// The change of members that an answer asks for; none that makes no sense.
+/// Returns the membership change in a response, or `None` if there is none or it is invalid.
 fn changes_of(answer: &pdpb::RegionHeartbeatResponse) -> Option<Vec<(ConfChangeType, metapb::Peer)>> {
     let changes = match (&answer.change_peer, &answer.change_peer_v2) {
         (Some(change), _) => std::slice::from_ref(change),
@@ -288,7 +290,7 @@ fn changes_of(answer: &pdpb::RegionHeartbeatResponse) -> Option<Vec<(ConfChangeT
     changes.iter().map(change).collect()
 }
 
-/// Ends a peer that is no member of its region any more, as the placement driver knows it.
+/// Destroys a peer that, according to PD, is no longer a member of its region.
 async fn check_member(ctx: &StoreContext, pd: &dyn PdClient, region_id: RegionId, peer: metapb::Peer) {
     let Ok(Some((region, _))) = pd.get_region_by_id(region_id).await else { return };
     if let Some(gone) = gone(&region, peer) {
@@ -296,7 +298,7 @@ async fn check_member(ctx: &StoreContext, pd: &dyn PdClient, region_id: RegionId
     }
 }
 
-/// What a peer is told that is no member of its region.
+/// Returns a tombstone message for `peer` if it is not a member of `region`.
 pub(crate) fn gone(region: &metapb::Region, peer: metapb::Peer) -> Option<RaftMessage> {
     region.peers.iter().all(|p| p.id() != peer.id()).then(|| RaftMessage {
         region_id: region.id,

@@ -1,8 +1,8 @@
-//! Work on a region's data as a whole: a snapshot taken in, or everything removed. In a thread of its own, so that
-//! other regions go on.
+//! Region worker: applies snapshots, deletes region data and computes checksums on its own thread, so that
+//! other regions are not blocked.
 //!
-//! Each task can be repeated after a crash at any point: a snapshot is noted in the raft log (synced) until its effect is
-//! flushed, and a removed peer's raft log stays until its tombstone is flushed.
+//! Every task can be repeated after a crash at any point. A snapshot is recorded in the Raft log (synced)
+//! until its effect is flushed, and a removed peer's Raft log is retained until its tombstone is flushed.
 
 use crossbeam_channel::{Receiver, Sender};
 use prost::Message as _;
@@ -15,7 +15,7 @@ use crate::raftstore::messages::{ClearTask, HashTask, RegionTask, SnapshotTask, 
 use crate::raftstore::registry::data_range;
 use crate::raftstore::storage::snapshot::SnapshotFiles;
 
-/// The thread.
+/// The state of the region worker thread.
 pub(crate) struct RegionWorker {
     pub(crate) engine: Engine,
     pub(crate) rx: Receiver<RegionTask>,
@@ -23,7 +23,7 @@ pub(crate) struct RegionWorker {
 }
 
 impl RegionWorker {
-    /// Runs until told to stop or until the engine fails.
+    /// Runs until it is stopped or the engine fails.
     pub(crate) fn run(self) {
         while let Ok(task) = self.rx.recv() {
             if !self.handle(task) {
@@ -32,13 +32,13 @@ impl RegionWorker {
         }
     }
 
-    /// Does one task that has come. `false` when told to stop or when the engine fails.
+    /// Runs one queued task, if any. Returns false if the worker is stopped or the engine fails.
     #[cfg(test)]
     pub(crate) fn pump(&self) -> bool {
         self.rx.try_recv().map_or(true, |task| self.handle(task))
     }
 
-    /// Whether tasks have come.
+    /// Returns whether any task is queued.
     #[cfg(test)]
     pub(crate) fn has_work(&self) -> bool {
         !self.rx.is_empty()
@@ -60,7 +60,8 @@ impl RegionWorker {
             RegionTask::Hash(task) => {
                 let (region_id, index) = (task.region.id(), task.index);
                 let (hash, result) = match hash(&task) {
-                    // Compactions may have dropped what counts: this time nothing is compared.
+                    // The safe point advanced, so compaction may have dropped hashed versions. Skip this
+                    // check.
                     Ok(_) if self.engine.garbage_rule().safe_point > task.garbage.safe_point => return true,
                     Ok(hash) => (hash, Ok(())),
                     Err(error) => (0, Err(error)),
@@ -78,9 +79,9 @@ impl RegionWorker {
     }
 }
 
-/// Puts a received snapshot in the place of what the region had; flushed when this returns. Can be repeated.
+/// Replaces the region's data with a received snapshot and flushes it. Idempotent.
 pub(crate) fn apply_snapshot(engine: &Engine, task: &SnapshotTask) -> Result<()> {
-    edge!("raftstore::snapshot::before_apply");
+    crash_point!("raftstore::snapshot::before_apply");
     let region = task.data.region.as_ref();
     let region = region.ok_or_else(|| Error::Corruption("a snapshot without its region".to_owned()))?;
     for region in task.old.iter().chain([region]) {
@@ -88,7 +89,7 @@ pub(crate) fn apply_snapshot(engine: &Engine, task: &SnapshotTask) -> Result<()>
     }
     let files = SnapshotFiles::new(engine, task.region_id, task.index, task.term);
     engine.ingest(&files.of(&task.data)?)?;
-    edge!("raftstore::snapshot::after_ingest");
+    crash_point!("raftstore::snapshot::after_ingest");
     let mut batch = engine.batch();
     let state = RegionLocalState {
         state: PeerState::Normal.into(),
@@ -100,12 +101,12 @@ pub(crate) fn apply_snapshot(engine: &Engine, task: &SnapshotTask) -> Result<()>
     batch.put(Cf::Raft, &keys::apply_state(task.region_id), &applied.encode_to_vec());
     engine.write(batch)?;
     engine.flush()?;
-    edge!("raftstore::snapshot::after_flush");
+    crash_point!("raftstore::snapshot::after_flush");
     crate::metrics::SNAPSHOTS_APPLIED.inc();
     Ok(())
 }
 
-/// A checksum of all a region holds, and of its bounds and members.
+/// Computes a checksum of a region's data, boundaries and membership.
 pub(crate) fn hash(task: &HashTask) -> Result<u64> {
     let (start, end) = data_range(&task.region);
     let mut digest = crc64fast::Digest::new();
@@ -132,7 +133,7 @@ pub(crate) fn hash(task: &HashTask) -> Result<u64> {
     Ok(digest.sum64())
 }
 
-/// Removes a peer's data and leaves a tombstone; flushed when this returns. Can be repeated.
+/// Deletes a peer's data, writes a tombstone and flushes. Idempotent.
 pub(in crate::raftstore) fn clear(engine: &Engine, task: &ClearTask) -> Result<()> {
     if task.keep_data {
         // The tombstone was written together with the other region's new range.
@@ -142,7 +143,7 @@ pub(in crate::raftstore) fn clear(engine: &Engine, task: &ClearTask) -> Result<(
         && RegionLocalState::decode(state)
             .is_ok_and(|s| s.state() == PeerState::Tombstone && s.merge_state.is_some_and(|m| m.commit > 0))
     {
-        // Its target has taken it over meanwhile.
+        // The merge target has absorbed the region in the meantime.
         return engine.flush();
     }
     if let Some(old) = &task.old {

@@ -1,7 +1,7 @@
-//! Splits regions that grew too large.
+//! Split checker: splits regions that have grown too large.
 //!
-//! What was written since the last look is an upper bound of the growth. Only when the bound exceeds the maximum is the region read
-//! to measure it and to find the keys that cut it.
+//! The bytes written since the last check are an upper bound on a region's growth. Only when that bound
+//! exceeds the maximum is the region scanned to measure it and find split keys.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -21,16 +21,16 @@ use crate::raftstore::admin::split;
 use crate::raftstore::context::StoreContext;
 use crate::raftstore::registry::data_range;
 
-/// To read more takes so long that it has to give way to clients.
+/// Larger scans run at background priority, so that they yield to client requests.
 const SHORT_READ_BYTES: u64 = 16 << 20;
 
-/// Looks at regions as the apply threads name them.
+/// Checks the regions that the apply threads report.
 pub(super) async fn run(
     ctx: Arc<StoreContext>,
     pd: Arc<dyn PdClient>,
     mut checks: UnboundedReceiver<RegionId>,
 ) {
-    // Region → its size when it was last read.
+    // The size of each region at its last scan.
     let mut measured = AHashMap::new();
     while let Some(region_id) = checks.recv().await {
         let worker_ctx = Arc::clone(&ctx);
@@ -56,12 +56,12 @@ pub(super) async fn run(
             Ok(_) => {
                 measured.remove(&region_id);
             }
-            Err(error) => tracing::info!(%region_id, ?error, "split by size has to wait"),
+            Err(error) => tracing::info!(%region_id, ?error, "size-based split postponed"),
         }
     }
 }
 
-/// The key that cuts a region into halves of about the same size; `None` if it has too few keys.
+/// Returns the key that splits a region into roughly equal halves, or `None` if it has too few keys.
 pub(super) fn middle(ctx: &StoreContext, region: &Arc<metapb::Region>) -> Result<Option<Bytes>> {
     let snapshot = RegionSnapshot::new(Arc::new(ctx.engine.snapshot()), Arc::clone(region), 0);
     let (size, _) = measure(&snapshot, region, u64::MAX)?;
@@ -69,7 +69,7 @@ pub(super) fn middle(ctx: &StoreContext, region: &Arc<metapb::Region>) -> Result
     Ok(keys.into_iter().next())
 }
 
-/// A snapshot of the region if it may be too large.
+/// Returns a snapshot of the region if it may be too large.
 fn too_large(ctx: &StoreContext, region_id: RegionId, last_measured: u64) -> Option<RegionSnapshot> {
     let handle = ctx.registry.get(region_id)?;
     let written = handle.unchecked_bytes.swap(0, Ordering::Relaxed);
@@ -80,14 +80,14 @@ fn too_large(ctx: &StoreContext, region_id: RegionId, last_measured: u64) -> Opt
     let bound = grown.max(ctx.engine.approximate_size_bytes(&start, &end));
     handle.approximate_size.store(bound, Ordering::Relaxed);
     let max = ctx.config.region_size_max.bytes();
-    // A region just below the maximum is not read again before it could have grown by an eighth.
+    // Do not rescan a region just below the maximum until it could have grown by an eighth.
     if !published.is_leader || bound <= max || bound < last_measured + max / 8 {
         return None;
     }
     Some(RegionSnapshot::new(Arc::new(ctx.engine.snapshot()), Arc::clone(&published.region), published.term))
 }
 
-/// The size of a region, and the keys that cut it into pieces of `split_size` bytes.
+/// Returns the size of a region and the keys that split it into parts of `split_size` bytes.
 fn measure(snapshot: &RegionSnapshot, region: &metapb::Region, split_size: u64) -> Result<(u64, Vec<Bytes>)> {
     let options = || IterOptions { skip_cache: true, ..Default::default() };
     let mut iters = [snapshot.iter(Cf::Default, options()), snapshot.iter(Cf::Write, options())];
@@ -117,7 +117,7 @@ fn measure(snapshot: &RegionSnapshot, region: &metapb::Region, split_size: u64) 
         piece += bytes;
         iter.next()?;
     }
-    // No small remainder at the end.
+    // Avoid a small final region.
     if piece < split_size / 2 && keys.len() > 1 {
         keys.pop();
     }

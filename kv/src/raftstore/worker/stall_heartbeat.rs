@@ -1,7 +1,9 @@
-//! Heartbeats of leaders whose store thread is stuck in a round, as on a disk that does not answer for a second: their followers need not
-//! elect others. After a few election timeouts they must, as the disk may be gone for good.
+//! Sends Raft heartbeats on behalf of leaders whose store thread is stalled, for example by a slow disk, so
+//! that their followers do not start elections. It stops after a few election timeouts, because the disk may
+//! have failed permanently.
 //!
-//! Such a heartbeat is one that raft might have sent before, and says nothing that was not true then: like one that comes late.
+//! This is safe: Raft could have sent the same heartbeat before the stall, so it is indistinguishable from a
+//! delayed message.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -13,10 +15,10 @@ use rutile_proto::raft_serverpb::RaftMessage;
 use crate::raftstore::context::StoreContext;
 use crate::raftstore::peer::wrap;
 
-/// Election timeouts for which a store thread may be stuck.
+/// Maximum stall that is masked, in election timeouts.
 const ELECTIONS_MAX: u32 = 3;
 
-/// Looks at the store threads at every heartbeat.
+/// Checks the store threads once per heartbeat interval.
 pub(super) async fn run(ctx: Arc<StoreContext>) {
     let interval = ctx.config.tick.0 * ctx.config.heartbeat_ticks as u32;
     let longest = ctx.config.tick.0 * ctx.config.election_ticks as u32 * ELECTIONS_MAX;
@@ -34,7 +36,7 @@ pub(super) async fn run(ctx: Arc<StoreContext>) {
     }
 }
 
-/// To the followers of all regions that a store thread leads.
+/// Builds heartbeats for the followers of all regions that a store thread leads.
 fn heartbeats(ctx: &StoreContext, thread: usize) -> Vec<RaftMessage> {
     let mut messages = Vec::new();
     for handle in ctx.registry.all() {
@@ -47,7 +49,7 @@ fn heartbeats(ctx: &StoreContext, thread: usize) -> Vec<RaftMessage> {
             let mut message = Message::default();
             message.set_msg_type(MessageType::MsgHeartbeat);
             (message.from, message.to, message.term) = (handle.peer.id, to.id, state.term);
-            // Every log reaches further; 0 would ask for a peer to be made.
+            // Every log extends beyond index 1, whereas a commit index of 0 would create a peer.
             message.commit = 1;
             messages.extend(wrap(&state.region, handle.peer, *to, &message));
         }

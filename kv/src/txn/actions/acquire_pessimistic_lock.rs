@@ -1,4 +1,4 @@
-//! A pessimistic lock on one key: the key will not change until the transaction ends.
+//! Acquires a pessimistic lock on one key, which prevents changes to it until the transaction ends.
 
 use bytes::Bytes;
 use rutile_proto::ids::Timestamp;
@@ -12,7 +12,7 @@ use crate::mvcc::txn::MvccTxn;
 use crate::mvcc::write::{Write, WriteType};
 use crate::txn::error::{Conflict, Error, Result};
 
-/// What all keys of a lock request have in common.
+/// Parameters shared by all keys of a lock request.
 #[derive(Debug, Clone)]
 pub struct LockProps {
     pub start_ts: Timestamp,
@@ -23,7 +23,7 @@ pub struct LockProps {
     pub return_value: bool,
     pub check_existence: bool,
     pub lock_only_if_exists: bool,
-    /// Lock although a version newer than for_update_ts exists, and report it.
+    /// Acquire the lock even if a version newer than `for_update_ts` exists, and report the conflict.
     pub force: bool,
 }
 
@@ -31,23 +31,28 @@ pub struct LockProps {
 #[derive(Debug, Clone)]
 pub struct WantedLock {
     pub key: Key,
-    /// A present key is an error.
+    /// Fail if the key exists.
     pub must_not_exist: bool,
-    /// Others may have such a lock as well.
+    /// Request a shared lock.
     pub shared: bool,
 }
 
-/// What the client learns about a locked key.
+/// The result of locking one key.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LockedKey {
-    /// When the value was asked for, or the lock was forced.
+    /// The value, if it was requested or the lock was forced.
     pub value: Option<Bytes>,
     pub exists: bool,
-    /// commit_ts of the newer version when the lock was forced.
+    /// Commit timestamp of the conflicting version, if the lock was forced.
     pub conflict_ts: Option<Timestamp>,
 }
 
-/// Locks a key.
+/// Acquires a pessimistic lock on a key.
+///
+/// # Errors
+///
+/// Fails with `KeyIsLocked`, `WriteConflict`, `AlreadyExists`, `LockTypeNotMatch` or
+/// `PessimisticLockRolledBack`, or if the request is invalid.
 pub fn acquire_pessimistic_lock(
     txn: &mut MvccTxn,
     reader: &mut CommandReader,
@@ -67,7 +72,7 @@ pub fn acquire_pessimistic_lock(
         _ => {}
     }
     let newest = if wanted.shared {
-        // That others had the key locked changes nothing for those who only want its value to stay.
+        // Lock records do not conflict with a shared lock, which only needs the value to stay unchanged.
         reader.visible_write(key, Timestamp::MAX)?
     } else {
         reader.seek_write(key, Timestamp::MAX)?
@@ -101,7 +106,8 @@ pub fn acquire_pessimistic_lock(
     Ok(locked)
 }
 
-/// The transaction has the key locked already: the answer is given again. A shared lock becomes exclusive if that is wanted.
+/// Handles a key that the transaction has already locked. Returns the result again, and upgrades a shared
+/// lock to exclusive if requested.
 fn relock(
     txn: &mut MvccTxn,
     reader: &mut CommandReader,
@@ -170,7 +176,7 @@ fn check_not_rolled_back(
     Ok(())
 }
 
-/// Value and existence of the newest version, as far as asked for.
+/// Loads the value and existence of the newest version, as far as they were requested.
 fn look(
     reader: &mut CommandReader,
     props: &LockProps,

@@ -1,4 +1,5 @@
-//! Whether an async-commit transaction prewrote its secondary keys; those it did not, it never will.
+//! Checks whether an async-commit transaction prewrote its secondary keys. A key that was not prewritten is
+//! rolled back, so that it never will be.
 
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::LockInfo;
@@ -9,7 +10,7 @@ use crate::mvcc::key::Key;
 use crate::mvcc::txn::MvccTxn;
 use crate::txn::error::Result;
 
-/// What the keys say together.
+/// The transaction status implied by a set of secondary keys.
 #[derive(Debug, Clone, PartialEq)]
 pub enum SecondaryLocks {
     /// Every key is locked.
@@ -18,7 +19,11 @@ pub enum SecondaryLocks {
     RolledBack,
 }
 
-/// Looks at the keys in order until one decides.
+/// Checks the keys in order until one determines the transaction's status.
+///
+/// # Errors
+///
+/// Fails if storage cannot be read.
 pub fn check_secondary_locks(
     txn: &mut MvccTxn,
     reader: &mut CommandReader,

@@ -1,4 +1,4 @@
-//! What became of a transaction, judged by its primary key; an expired one is rolled back.
+//! Determines a transaction's status from its primary key, and rolls it back if its lock has expired.
 
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::{Action, LockInfo};
@@ -9,15 +9,15 @@ use crate::mvcc::key::Key;
 use crate::mvcc::txn::MvccTxn;
 use crate::txn::error::{Error, Result};
 
-/// The question.
+/// The parameters of a status check.
 #[derive(Debug, Clone)]
 pub struct CheckTxnStatus {
     pub primary: Key,
-    /// start_ts of the transaction asked about.
+    /// Start timestamp of the transaction being checked.
     pub lock_ts: Timestamp,
-    /// start_ts of the reader; zero for none, MAX for a latest read.
+    /// Start timestamp of the reader: zero for none, `MAX` for a read of the latest version.
     pub caller_start_ts: Timestamp,
-    /// MAX treats the lock as expired.
+    /// The current time for the TTL check. `MAX` treats the lock as expired.
     pub current_ts: Timestamp,
     pub rollback_if_not_exist: bool,
     pub force_sync_commit: bool,
@@ -25,7 +25,7 @@ pub struct CheckTxnStatus {
     pub verify_is_primary: bool,
 }
 
-/// The answer.
+/// The status of a transaction.
 #[derive(Debug, Clone, PartialEq)]
 pub enum TxnStatus {
     Committed(Timestamp),
@@ -33,7 +33,11 @@ pub enum TxnStatus {
     Locked(LockInfo, Action),
 }
 
-/// Looks at the primary and does what the answer calls for.
+/// Checks the primary key. Rolls back an expired transaction, or pushes the `min_commit_ts` of a live one.
+///
+/// # Errors
+///
+/// Fails with `TxnNotFound` or `PrimaryMismatch`, or if storage cannot be read.
 pub fn check_txn_status(
     txn: &mut MvccTxn,
     reader: &mut CommandReader,
@@ -43,7 +47,7 @@ pub fn check_txn_status(
         Some(found) if found.lock.start_ts == ask.lock_ts => {
             if ask.verify_is_primary && found.lock.primary != ask.primary.raw() {
                 if found.lock.is_pessimistic() && !ask.resolving_pessimistic_lock {
-                    // A stale lock of an attempt with another primary.
+                    // A stale lock from an attempt that used another primary key.
                     txn.unlock(&ask.primary, &found.lock, found.in_memory);
                     return without_lock(txn, reader, ask, None);
                 }
@@ -64,7 +68,7 @@ fn with_lock(
 ) -> Result<TxnStatus> {
     let key = &ask.primary;
     if found.lock.use_async_commit && !ask.force_sync_commit {
-        // Only the state of all keys tells; the caller checks the secondaries.
+        // The status depends on all keys, so the caller must check the secondaries.
         return Ok(TxnStatus::Locked(found.lock.to_info(key.raw().clone()), Action::NoAction));
     }
     if found.lock.is_expired(ask.current_ts) {

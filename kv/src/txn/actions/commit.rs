@@ -1,4 +1,4 @@
-//! Commit of one key: the lock becomes a write record.
+//! Commits one key by turning its lock into a write record.
 
 use rutile_proto::ids::Timestamp;
 
@@ -10,8 +10,12 @@ use crate::mvcc::txn::MvccTxn;
 use crate::mvcc::write::{Write, WriteType};
 use crate::txn::error::{Error, Result};
 
-/// Commits `key` of the transaction `start_ts` at `commit_ts`. Answers when it is committed: earlier already, perhaps, by someone
-/// who resolved its lock.
+/// Commits `key` for transaction `start_ts` at `commit_ts`. Returns the actual commit timestamp, which may
+/// differ if the lock was already resolved.
+///
+/// # Errors
+///
+/// Fails with `TxnLockNotFound` if the key was rolled back or never prewritten, or with `CommitTsExpired`.
 pub fn commit(
     txn: &mut MvccTxn,
     reader: &mut CommandReader,
@@ -31,7 +35,11 @@ pub fn commit(
     }
 }
 
-/// Commits an own lock. A pessimistic lock that was never prewritten just goes away.
+/// Commits the transaction's own lock. A pessimistic lock that was never prewritten is simply removed.
+///
+/// # Errors
+///
+/// Fails with `CommitTsExpired` if the lock requires a larger commit timestamp.
 pub fn commit_lock(
     txn: &mut MvccTxn,
     reader: &mut CommandReader,
@@ -47,7 +55,7 @@ pub fn commit_lock(
     if commit_ts < lock.min_commit_ts && !lock.is_pessimistic() {
         return Err(too_early(lock.min_commit_ts));
     }
-    // The primary's record tells the transaction's fate: it needs a place of its own.
+    // The primary's record determines the transaction's status, so it needs a commit timestamp of its own.
     if !put_commit_record(txn, reader, key, lock, commit_ts)? && lock.primary == key.raw() {
         return Err(too_early(commit_ts.next()));
     }
@@ -55,7 +63,12 @@ pub fn commit_lock(
     Ok(())
 }
 
-/// Writes the version a lock stands for. `false`: another transaction's record is where a shared lock's would be, and does as well.
+/// Writes the commit record of a lock. Returns false for a shared lock if another transaction's record
+/// already exists at `commit_ts` and serves the same purpose.
+///
+/// # Errors
+///
+/// Fails if storage cannot be read.
 pub fn put_commit_record(
     txn: &mut MvccTxn,
     reader: &mut CommandReader,

@@ -1,13 +1,14 @@
-//! Garbage of one key: records that no read at or above the safe point needs.
+//! Garbage collection of one key: removes the records that no read at or above the safe point needs.
 //!
-//! | records with commit_ts ≤ safe point, newest first | becomes |
+//! | Records with `commit_ts` at or below the safe point, newest first | Action |
 //! |---|---|
 //! | Lock, Rollback | removed |
-//! | the first Put | kept |
-//! | the first Delete | removed, after everything below it |
-//! | any later one | removed, with its value |
+//! | first version, if it is a Put | retained |
+//! | first version, if it is a Delete | removed, after all older records |
+//! | any older version | removed, with its value |
 //!
-//! Every transaction that began at or below the safe point has ended by then, so that nobody asks for these records.
+//! Every transaction that started at or below the safe point has finished, so these records are never needed
+//! again.
 
 use rutile_proto::ids::Timestamp;
 
@@ -17,7 +18,11 @@ use crate::mvcc::txn::MvccTxn;
 use crate::mvcc::write::WriteType;
 use crate::txn::error::Result;
 
-/// Removes the garbage of `key` until `txn` has `modifies_max` changes. Answers whether some is left.
+/// Removes the garbage of `key` until `txn` holds `modifies_max` changes. Returns whether any remains.
+///
+/// # Errors
+///
+/// Fails if storage cannot be read.
 pub fn collect_garbage(
     txn: &mut MvccTxn,
     reader: &mut CommandReader,
@@ -48,7 +53,7 @@ pub fn collect_garbage(
         found = reader.next_write(key)?;
     }
     if let Some(commit_ts) = tombstone {
-        // Other replicas may have versions that a compaction has dropped here.
+        // Other replicas may still have versions that compaction has dropped here.
         txn.delete_writes_from(key, commit_ts);
     }
     Ok(false)

@@ -1,4 +1,5 @@
-//! What each verb does, as pure functions: (view, arguments) → changes and result. No clock, no I/O beside the snapshot.
+//! Transaction actions: pure functions from a reader and arguments to changes and a result. They read no
+//! clock and do no I/O other than reading the snapshot. Counterpart of TiKV's `txn::actions`.
 
 pub mod acquire_pessimistic_lock;
 pub mod check_secondary_locks;
@@ -20,7 +21,8 @@ use crate::mvcc::key::Key;
 use crate::mvcc::lock::Lock;
 use crate::mvcc::write::{Write, WriteType};
 
-/// The transaction's own lock on `key`, and the locks of others that exclude the one it wants.
+/// Returns the transaction's own lock on `key`, and other transactions' locks that conflict with the
+/// requested mode.
 fn own_and_blocking(
     reader: &CommandReader,
     key: &Key,
@@ -39,7 +41,7 @@ fn own_and_blocking(
     Ok((own, blocking))
 }
 
-/// Fails when the key exists; `newest` is its newest record.
+/// Fails with `AlreadyExists` if the key exists. `newest` is its newest write record.
 fn check_not_exists(
     reader: &mut CommandReader,
     key: &Key,
@@ -57,7 +59,7 @@ fn check_not_exists(
     if exists { Err(Error::AlreadyExists { key: key.raw().clone() }) } else { Ok(()) }
 }
 
-/// Whether the record says that the transaction `start_ts` was rolled back.
+/// Returns whether the record marks transaction `start_ts` as rolled back.
 fn is_rollback_of(start_ts: Timestamp, commit_ts: Timestamp, write: &Write) -> bool {
     commit_ts == start_ts && (write.write_type == WriteType::Rollback || write.has_overlapped_rollback)
 }

@@ -1,4 +1,4 @@
-//! Gives a pessimistic lock back; leaves no trace, never touches a prewritten lock.
+//! Releases a pessimistic lock. Writes no record and never touches a prewritten lock.
 
 use rutile_proto::ids::Timestamp;
 
@@ -7,7 +7,11 @@ use crate::mvcc::key::Key;
 use crate::mvcc::txn::MvccTxn;
 use crate::txn::error::Result;
 
-/// Removes the own pessimistic lock on `key` if its for_update_ts is at most `for_update_ts`.
+/// Removes the transaction's pessimistic lock on `key` if it was acquired at or below `for_update_ts`.
+///
+/// # Errors
+///
+/// Fails if storage cannot be read.
 pub fn pessimistic_rollback(
     txn: &mut MvccTxn,
     reader: &CommandReader,

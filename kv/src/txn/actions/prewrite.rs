@@ -1,4 +1,4 @@
-//! Prewrite of one key: the checks, then a lock with the value.
+//! Prewrites one key: checks for conflicts, then writes a lock with the value.
 
 use bytes::Bytes;
 use rutile_proto::ids::Timestamp;
@@ -17,17 +17,17 @@ use crate::mvcc::write::{Write, WriteType};
 use crate::txn::error::{Conflict, Error, Result};
 use crate::txn::lock_manager::concurrency::InFlightLocks;
 
-/// How the transaction will commit.
+/// The commit protocol of a transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CommitKind {
     TwoPhase,
     /// Committed once every key is prewritten.
     Async,
-    /// Committed by this very request.
+    /// Committed by the prewrite request itself (1PC).
     OnePhase,
 }
 
-/// What all mutations of a prewrite have in common.
+/// Parameters shared by all mutations of a prewrite.
 #[derive(Debug, Clone)]
 pub struct PrewriteProps {
     pub start_ts: Timestamp,
@@ -65,28 +65,28 @@ pub struct Mutation {
 }
 
 impl Mutation {
-    /// Whether the key must not exist: then the prewrite is a read as well.
+    /// Returns whether the key must not exist, which makes the prewrite a read as well.
     #[must_use]
     pub fn checks_absence(&self) -> bool {
         matches!(self.op, Op::Insert | Op::CheckNotExists)
     }
 
-    /// Whether the key only has to keep its value: others may want that as well.
+    /// Returns whether the mutation is a shared lock, which only requires the value to stay unchanged.
     #[must_use]
     pub fn is_shared(&self) -> bool {
         self.op == Op::SharedLock
     }
 }
 
-/// A lock that a one-phase commit turns into a record at once.
+/// A lock that a one-phase commit immediately turns into a write record.
 pub struct OnePhaseLock {
     pub key: Key,
     pub lock: Lock,
-    /// The own pessimistic lock that it replaces.
+    /// The transaction's pessimistic lock that it replaces.
     pub replaced: Option<FoundLock>,
 }
 
-/// Where a prewrite puts its results.
+/// The buffers that receive the results of a prewrite.
 pub struct PrewriteOutput<'a> {
     pub txn: &'a mut MvccTxn,
     pub in_flight: &'a mut InFlightLocks,
@@ -94,14 +94,19 @@ pub struct PrewriteOutput<'a> {
 }
 
 enum LockStatus {
-    /// This request was done before; the lock's min_commit_ts if it is an async-commit lock.
+    /// The key was already prewritten. Holds the lock's `min_commit_ts` for async commit, otherwise zero.
     Done(Timestamp),
-    /// An own pessimistic lock to replace.
+    /// The transaction holds a pessimistic lock that must be replaced.
     Replace(FoundLock),
     Free,
 }
 
-/// Prewrites one key. Returns the key's min_commit_ts for async commit and 1PC, else zero.
+/// Prewrites one key. Returns its `min_commit_ts` for async commit and 1PC, otherwise zero.
+///
+/// # Errors
+///
+/// Fails with `KeyIsLocked`, `WriteConflict`, `AlreadyExists`, `AssertionFailed`, `PessimisticLockNotFound`,
+/// `LockTypeNotMatch` or `CommitTsTooLarge`, or if the request is invalid.
 pub fn prewrite(
     out: &mut PrewriteOutput<'_>,
     reader: &mut CommandReader,
@@ -125,7 +130,7 @@ pub fn prewrite(
     if let LockStatus::Done(min_commit_ts) = status {
         let in_two_phases = props.kind == CommitKind::Async && min_commit_ts.is_zero();
         if props.kind == CommitKind::OnePhase || in_two_phases {
-            // Prewritten by an earlier try in two phases: it has to go on that way.
+            // An earlier attempt prewrote the key for two-phase commit, so this one must fall back too.
             return Err(Error::CommitTsTooLarge { min_commit_ts });
         }
         return Ok(min_commit_ts);
@@ -146,7 +151,7 @@ pub fn prewrite(
     write_lock(out, props, mutation, replaced)
 }
 
-/// Others hold the key, and this transaction does not.
+/// Builds the error for a key that is locked only by other transactions.
 fn blocked(props: &PrewriteProps, mutation: &Mutation, others: &[Lock]) -> Error {
     let key = mutation.key.raw();
     if !props.is_pessimistic() {
@@ -155,12 +160,14 @@ fn blocked(props: &PrewriteProps, mutation: &Mutation, others: &[Lock]) -> Error
     if mutation.action == PessimisticAction::DoPessimisticCheck {
         return lost_lock(props, key, "another transaction holds the lock");
     }
-    // A pessimistic transaction did its waiting before: whoever is in the way is to be resolved now.
+    // A pessimistic transaction has already done its waiting. A zero TTL makes the client resolve the locks
+    // immediately.
     let others: Vec<Lock> = others.iter().map(|lock| Lock { ttl: 0, ..lock.clone() }).collect();
     Error::locked(info_of(&others, key))
 }
 
-/// `others` are those that an own lock which is shared does not exclude.
+/// Checks the transaction's own lock. `others` are conflicting locks that coexist with it because it is
+/// shared.
 fn check_own_lock(
     props: &PrewriteProps,
     mutation: &Mutation,
@@ -193,7 +200,7 @@ fn lost_lock(props: &PrewriteProps, key: &Bytes, reason: &'static str) -> Error 
     Error::PessimisticLockNotFound { start_ts: props.start_ts, key: key.clone(), reason }
 }
 
-/// A pessimistic lock in memory may be lost; that is fine while nothing was written since the transaction began.
+/// Tolerates a lost in-memory pessimistic lock if the key was not written since the transaction started.
 fn amend_pessimistic_lock(
     reader: &mut CommandReader,
     props: &PrewriteProps,
@@ -216,7 +223,7 @@ fn skips_version_check(props: &PrewriteProps, mutation: &Mutation) -> bool {
     }
     match mutation.action {
         PessimisticAction::DoPessimisticCheck => true,
-        // A retry must not overwrite what came after the first try.
+        // A retry must not overwrite versions committed after the first attempt.
         PessimisticAction::SkipPessimisticCheck => !props.is_retry,
         PessimisticAction::DoConstraintCheck => false,
     }
@@ -273,7 +280,7 @@ fn conflict(props: &PrewriteProps, key: &Key, commit_ts: Timestamp, write: &Writ
     }))
 }
 
-/// `newest` is the newest record when the version check loaded it.
+/// Checks the mutation's existence assertion. `newest` is the newest record, if the version check loaded it.
 fn check_assertion(
     reader: &mut CommandReader,
     props: &PrewriteProps,
@@ -304,7 +311,7 @@ fn check_assertion(
     })
 }
 
-/// The lock without its value.
+/// Builds the lock, without its value.
 fn new_lock(
     lock_type: LockType,
     props: &PrewriteProps,
@@ -321,7 +328,8 @@ fn new_lock(
         lock.for_update_ts = lock.for_update_ts.max(old.for_update_ts);
         lock.rollback_ts.clone_from(&old.rollback_ts);
     }
-    // A 1PC lock is only seen in flight; like an async-commit lock it must not be ignored by latest reads.
+    // A 1PC lock is only visible in flight. Like an async-commit lock, it must block reads of the latest
+    // version.
     lock.use_async_commit = props.kind != CommitKind::TwoPhase;
     if props.kind == CommitKind::Async && props.primary == mutation.key.raw() {
         lock.secondaries.clone_from(&props.secondaries);
@@ -371,7 +379,11 @@ fn write_lock(
     Ok(min_commit_ts)
 }
 
-/// Turns the locks of a one-phase commit into records.
+/// Turns the locks of a one-phase commit into write records.
+///
+/// # Errors
+///
+/// Fails if storage cannot be read.
 pub fn commit_one_phase(
     txn: &mut MvccTxn,
     reader: &mut CommandReader,
@@ -379,7 +391,7 @@ pub fn commit_one_phase(
     commit_ts: Timestamp,
 ) -> Result<()> {
     for OnePhaseLock { key, lock, replaced } in locks {
-        // Nobody will ask a shared lock for the fate of a transaction that is over with this very write.
+        // A shared lock needs no record of its own here, because this write completes the transaction.
         put_commit_record(txn, reader, &key, &lock, commit_ts)?;
         if let Some(found) = replaced {
             txn.unlock(&key, &found.lock, found.in_memory);

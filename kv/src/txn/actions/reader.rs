@@ -1,4 +1,4 @@
-//! What a writing command sees: a region's snapshot and the pessimistic locks in memory.
+//! The reader of a write command: a region snapshot combined with the in-memory pessimistic locks.
 
 use std::ops::{Deref, DerefMut};
 
@@ -11,28 +11,32 @@ use crate::mvcc::reader::MvccReader;
 use crate::txn::error::Result;
 use crate::txn::lock_manager::memory_locks::RegionView;
 
-/// A lock and where it is.
+/// A lock and its location.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FoundLock {
     pub lock: Lock,
-    /// Only on the leader, not replicated.
+    /// The lock exists only on the leader and is not replicated.
     pub in_memory: bool,
 }
 
-/// A command's view. Versions come from the [`MvccReader`] it dereferences to.
+/// Reads locks from both memory and storage. Dereferences to an [`MvccReader`] for versions.
 pub struct CommandReader {
     mvcc: MvccReader,
     memory: RegionView,
 }
 
 impl CommandReader {
-    /// A view of a snapshot and of the memory locks of the same region and term.
+    /// Combines a snapshot reader with the in-memory locks of the same region and term.
     #[must_use]
     pub fn new(mvcc: MvccReader, memory: RegionView) -> Self {
         CommandReader { mvcc, memory }
     }
 
-    /// All locks of `key`, in memory and stored: an exclusive one, or shared ones.
+    /// Returns all locks on `key`, in memory and persisted: either one exclusive lock or several shared ones.
+    ///
+    /// # Errors
+    ///
+    /// Fails if storage cannot be read or the lock record is corrupt.
     pub fn locks(&self, key: &Key) -> Result<SmallVec<[FoundLock; 1]>> {
         let in_memory = self.memory.get(key.encoded());
         let mut found: SmallVec<[FoundLock; 1]> =
@@ -44,15 +48,24 @@ impl CommandReader {
         Ok(found)
     }
 
-    /// The lock on `key` that concerns the transaction `start_ts`: its own, or else one of another.
+    /// Returns the lock of transaction `start_ts` on `key`, or else any other transaction's lock.
+    ///
+    /// # Errors
+    ///
+    /// Fails if storage cannot be read or the lock record is corrupt.
     pub fn find_lock(&self, key: &Key, start_ts: Timestamp) -> Result<Option<FoundLock>> {
         let mut locks = self.locks(key)?;
         let own = locks.iter().position(|found| found.lock.start_ts == start_ts);
         Ok(if locks.is_empty() { None } else { Some(locks.swap_remove(own.unwrap_or(0))) })
     }
 
-    /// Locks of both kinds in `[start, end)` (PD form) that `want` accepts, in key order, until there are `limit` (0 = all) or more:
-    /// those of one key stay together.
+    /// Returns the in-memory and persisted locks in `[start, end)` (encoded keys) that pass `filter`, in key
+    /// order. Stops after `limit` locks (0 means no limit), but always returns all the locks of one key
+    /// together.
+    ///
+    /// # Errors
+    ///
+    /// Fails if storage cannot be read or a lock record is corrupt.
     pub fn find_locks(
         &self,
         start: &[u8],

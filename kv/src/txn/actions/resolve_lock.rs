@@ -1,4 +1,4 @@
-//! Finishes a lock whose transaction's fate is known.
+//! Resolves a lock whose transaction status is known.
 
 use rutile_proto::ids::Timestamp;
 
@@ -9,7 +9,12 @@ use crate::mvcc::key::Key;
 use crate::mvcc::txn::MvccTxn;
 use crate::txn::error::Result;
 
-/// Commits the transaction's lock on `key` at `commit_ts`, or rolls it back if that is zero. No lock: nothing to do.
+/// Commits the transaction's lock on `key` at `commit_ts`, or rolls it back if that is zero. Does nothing if
+/// there is no lock.
+///
+/// # Errors
+///
+/// Fails with `CommitTsExpired`, or if storage cannot be read.
 pub fn resolve_lock(
     txn: &mut MvccTxn,
     reader: &mut CommandReader,

@@ -1,4 +1,4 @@
-//! Rollback of one key, and the records that keep a rolled back transaction from coming back.
+//! Rolls back one key, and writes the rollback records that stop a late prewrite from succeeding.
 
 use rutile_proto::ids::Timestamp;
 
@@ -10,16 +10,21 @@ use crate::mvcc::txn::MvccTxn;
 use crate::mvcc::write::{Write, WriteType};
 use crate::txn::error::{Error, Result};
 
-/// What is known of a transaction that has no lock on a key.
+/// The status of a transaction that has no lock on a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MissingLock {
     Committed(Timestamp),
     RolledBack,
-    /// Nothing was there; a Rollback record is there now.
+    /// No record existed, and a rollback record has now been written.
     NowRolledBack,
 }
 
-/// Rolls `key` of the transaction `start_ts` back, unless its lock lives on at `current_ts` (zero: whatever its age).
+/// Rolls back `key` for transaction `start_ts`, unless its lock is still live at `current_ts`. A zero
+/// `current_ts` ignores the TTL.
+///
+/// # Errors
+///
+/// Fails with `KeyIsLocked` if the lock has not expired, or `Committed` if the transaction has committed.
 pub fn cleanup(
     txn: &mut MvccTxn,
     reader: &mut CommandReader,
@@ -44,7 +49,11 @@ pub fn cleanup(
     }
 }
 
-/// Removes an own lock with its value and leaves a Rollback record.
+/// Removes the transaction's lock and value, and writes a rollback record.
+///
+/// # Errors
+///
+/// Fails if storage cannot be read.
 pub fn rollback_lock(
     txn: &mut MvccTxn,
     reader: &mut CommandReader,
@@ -56,7 +65,8 @@ pub fn rollback_lock(
     txn.unlock(key, lock, found.in_memory);
     let overlapped = match reader.txn_record(key, lock.start_ts)? {
         TxnRecord::Own { commit_ts, write } => {
-            // A pessimistic lock request that came after its transaction's end can leave a lock beside a commit.
+            // A pessimistic lock request that arrives after its transaction has finished can leave a lock
+            // next to a commit record.
             let consistent = write.write_type == WriteType::Rollback || lock.is_pessimistic();
             assert!(consistent, "prewritten lock of a transaction committed at {commit_ts}");
             return Ok(());
@@ -71,8 +81,12 @@ pub fn rollback_lock(
     put_rollback(txn, reader, key, lock.start_ts, overlapped, protected)
 }
 
-/// What became of a transaction without a lock on `key`; when nothing did, it is rolled back.
-/// `other` is another transaction's lock on the key.
+/// Returns the status of a transaction without a lock on `key`, rolling it back if it has no record. `other`
+/// is another transaction's lock on the key.
+///
+/// # Errors
+///
+/// Fails if storage cannot be read.
 pub fn rollback_missing_lock(
     txn: &mut MvccTxn,
     reader: &mut CommandReader,
@@ -100,7 +114,12 @@ pub fn rollback_missing_lock(
     Ok(MissingLock::NowRolledBack)
 }
 
-/// What became of a transaction without a lock, or else another transaction's record at commit_ts = `start_ts`.
+/// Returns the recorded status of a transaction without a lock. If there is none, the inner `Err` holds
+/// another transaction's record whose `commit_ts` equals `start_ts`, if any.
+///
+/// # Errors
+///
+/// Fails if storage cannot be read.
 pub fn known_outcome(
     reader: &mut CommandReader,
     key: &Key,
@@ -116,7 +135,8 @@ pub fn known_outcome(
     })
 }
 
-/// An async-commit transaction chooses its commit_ts itself: it may be the start_ts of another transaction.
+/// Returns whether a lock may commit at `ts`. An async-commit timestamp is derived, so it can equal another
+/// transaction's `start_ts`.
 fn may_commit_at(lock: &Lock, ts: Timestamp) -> bool {
     lock.use_async_commit && lock.min_commit_ts <= ts
 }
@@ -134,7 +154,7 @@ fn put_rollback(
             write.has_overlapped_rollback = true;
             txn.put_write(key, start_ts, &write);
         }
-        // Another transaction's record is in the place; an unprotected rollback may get lost.
+        // Another transaction's record has this timestamp. An unprotected rollback may be omitted.
         Some(_) => {}
         None => {
             collapse_previous(txn, reader, key, start_ts)?;
@@ -144,7 +164,7 @@ fn put_rollback(
     Ok(())
 }
 
-/// A later rollback makes an unprotected earlier one superfluous.
+/// Removes the previous rollback record if it is unprotected, because the new one supersedes it.
 fn collapse_previous(
     txn: &mut MvccTxn,
     reader: &mut CommandReader,

@@ -1,4 +1,4 @@
-//! Prolongs the life of a transaction.
+//! Extends the lock TTL of a transaction.
 
 use rutile_proto::ids::Timestamp;
 
@@ -7,7 +7,11 @@ use crate::mvcc::key::Key;
 use crate::mvcc::txn::MvccTxn;
 use crate::txn::error::{Error, Result};
 
-/// Raises the TTL of the primary's lock to `ttl`; returns what it is now.
+/// Raises the TTL of the primary lock to `ttl` and returns the resulting TTL.
+///
+/// # Errors
+///
+/// Fails with `TxnNotFound` if the transaction has no lock on its primary key.
 pub fn txn_heart_beat(
     txn: &mut MvccTxn,
     reader: &CommandReader,

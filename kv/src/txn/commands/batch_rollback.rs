@@ -1,4 +1,4 @@
-//! KvBatchRollback.
+//! The `KvBatchRollback` command.
 
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::{BatchRollbackRequest, BatchRollbackResponse};
@@ -9,11 +9,15 @@ use crate::txn::error::Result;
 use crate::txn::scheduler::Scheduler;
 
 impl Scheduler {
-    /// Rolls the keys of a transaction back, whatever their locks' age.
+    /// Rolls back keys of a transaction, regardless of their lock TTL.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `Committed` if the transaction has committed, or on a region error.
     pub async fn batch_rollback(&self, req: &BatchRollbackRequest) -> Result<BatchRollbackResponse> {
         let ctx = req.context.clone().unwrap_or_default();
         let start_ts = Timestamp(req.start_version);
-        // No later 1PC or async commit may land on the rollback record's timestamp.
+        // No later 1PC or async commit may use the rollback record's timestamp.
         self.observe_ts(start_ts).await?;
         let keys = keys(&req.keys);
         self.run(&ctx, &keys, |txn, reader| {

@@ -1,4 +1,4 @@
-//! KvCheckSecondaryLocks.
+//! The `KvCheckSecondaryLocks` command.
 
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::{CheckSecondaryLocksRequest, CheckSecondaryLocksResponse};
@@ -9,7 +9,11 @@ use crate::txn::error::Result;
 use crate::txn::scheduler::Scheduler;
 
 impl Scheduler {
-    /// Whether an async-commit transaction prewrote these keys.
+    /// Checks whether an async-commit transaction prewrote these keys.
+    ///
+    /// # Errors
+    ///
+    /// Fails on a region or storage error, or if the timestamp is in the future.
     pub async fn check_secondary_locks(
         &self,
         req: &CheckSecondaryLocksRequest,

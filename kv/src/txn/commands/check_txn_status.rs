@@ -1,4 +1,4 @@
-//! KvCheckTxnStatus.
+//! The `KvCheckTxnStatus` command.
 
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::{CheckTxnStatusRequest, CheckTxnStatusResponse};
@@ -9,7 +9,11 @@ use crate::txn::error::Result;
 use crate::txn::scheduler::Scheduler;
 
 impl Scheduler {
-    /// The fate of a transaction by its primary key.
+    /// Returns the status of a transaction, determined from its primary key.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `TxnNotFound` or `PrimaryMismatch`, or on a region error.
     pub async fn check_txn_status(&self, req: &CheckTxnStatusRequest) -> Result<CheckTxnStatusResponse> {
         let ctx = req.context.clone().unwrap_or_default();
         let ask = CheckTxnStatus {

@@ -1,4 +1,4 @@
-//! KvCleanup.
+//! The `KvCleanup` command.
 
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::{CleanupRequest, CleanupResponse};
@@ -9,7 +9,12 @@ use crate::txn::error::{Error, Result};
 use crate::txn::scheduler::Scheduler;
 
 impl Scheduler {
-    /// Rolls one key back when its lock is expired; tells the commit timestamp when it is too late.
+    /// Rolls back one key if its lock has expired. Returns the commit timestamp if the transaction has
+    /// already committed.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `KeyIsLocked` if the lock has not expired, or on a region error.
     pub async fn cleanup(&self, req: &CleanupRequest) -> Result<CleanupResponse> {
         let ctx = req.context.clone().unwrap_or_default();
         let (start_ts, current_ts) = (Timestamp(req.start_version), Timestamp(req.current_ts));

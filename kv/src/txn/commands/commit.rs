@@ -1,4 +1,4 @@
-//! KvCommit.
+//! The `KvCommit` command.
 
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::{CommitRequest, CommitResponse};
@@ -9,8 +9,14 @@ use crate::txn::error::{Error, Result};
 use crate::txn::scheduler::Scheduler;
 
 impl Scheduler {
-    /// Second phase: all keys of the request together. Somebody who resolved the locks may have committed them at another timestamp,
-    /// which the answer then says; the rest of a transaction is never committed beside it.
+    /// Commits all keys of the request atomically (the second phase). If lock resolution already committed
+    /// them at another timestamp, the response reports it. A transaction is never committed at two
+    /// timestamps.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `TxnLockNotFound`, `CommitTsExpired`, or `Committed` if the keys would get different
+    /// timestamps, or on a region error.
     pub async fn commit(&self, req: &CommitRequest) -> Result<CommitResponse> {
         let ctx = req.context.clone().unwrap_or_default();
         let (start_ts, commit_ts) = (Timestamp(req.start_version), Timestamp(req.commit_version));

@@ -1,4 +1,4 @@
-//! KvDeleteRange and UnsafeDestroyRange.
+//! The `KvDeleteRange` command.
 
 use bytes::Bytes;
 use rutile_proto::kvrpcpb::{DeleteRangeRequest, DeleteRangeResponse};
@@ -10,7 +10,11 @@ use crate::txn::read::encoded_bound;
 use crate::txn::scheduler::Scheduler;
 
 impl Scheduler {
-    /// Removes all versions and locks of a range within the region, without any check.
+    /// Removes all versions and locks of a range within the region, without checking for conflicts.
+    ///
+    /// # Errors
+    ///
+    /// Fails on a region error.
     pub async fn delete_range(&self, req: &DeleteRangeRequest) -> Result<DeleteRangeResponse> {
         if req.notify_only {
             return Ok(DeleteRangeResponse::default());

@@ -1,4 +1,5 @@
-//! One file per RPC: the request becomes actions, their results the response.
+//! Transactional commands, one file per RPC. Each translates a request into actions and their results into a
+//! response.
 
 mod batch_rollback;
 mod check_secondary_locks;

@@ -1,4 +1,4 @@
-//! KvPessimisticLock, with the wait for other transactions' locks.
+//! The `KvPessimisticLock` command, including waiting for other transactions' locks.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ use crate::txn::error::{Error, Result};
 use crate::txn::lock_manager::lock_wait::{WAIT_MS_MAX, WaitHandle, WaitRequest, Wake, WakeToken};
 use crate::txn::scheduler::Scheduler;
 
-/// A request in the making.
+/// A parsed lock request.
 struct LockCommand {
     ctx: Context,
     props: LockProps,
@@ -28,17 +28,22 @@ struct LockCommand {
     detect_deadlock: bool,
 }
 
-/// How one try ended.
+/// The outcome of one lock attempt.
 enum Attempt {
     Locked(Vec<LockedKey>),
-    /// Queued up behind the lock described.
+    /// The request is queued behind the given lock.
     Waiting(WaitHandle, LockInfo),
-    /// Nobody waits: every lock that is in the way.
+    /// The request does not wait; holds all conflicting locks.
     Blocked(Vec<KeyError>),
 }
 
 impl Scheduler {
-    /// Locks all keys, or none. A request that does not wait is told of all locks in the way.
+    /// Locks all keys or none. A request that does not wait receives all conflicting locks.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `KeyIsLocked` when the wait times out, `Deadlock`, `WriteConflict` or another lock error,
+    /// or on a region error.
     pub async fn pessimistic_lock(&self, req: PessimisticLockRequest) -> Result<PessimisticLockResponse> {
         let deadline = wait_deadline(req.wait_timeout);
         let force = req.wake_up_mode() == PessimisticLockWakeUpMode::WakeUpModeForceLock;
@@ -58,7 +63,7 @@ impl Scheduler {
                         }
                     }
                     match token {
-                        // The next in the queue may want to share the lock.
+                        // The next waiter may be able to share the lock.
                         Some(token) if command.wanted.iter().any(|wanted| wanted.shared) => drop(token),
                         Some(token) => token.consume(),
                         None => {}
@@ -95,8 +100,8 @@ impl Scheduler {
         }
     }
 
-    /// The transaction that waits for the shared locks of `key` to go, if it came before the one that wants one more: else it might
-    /// wait forever. With what it waits for.
+    /// Returns an earlier exclusive waiter that a new shared request must queue behind to avoid starving it,
+    /// together with the locks that it waits for.
     fn exclusive_ahead(
         &self,
         reader: &CommandReader,
@@ -112,7 +117,7 @@ impl Scheduler {
         Ok(joins.then(|| (info_of(&locks, key.raw()), waiter)))
     }
 
-    /// One try. On a lock of another transaction queues up (if `may_wait`) before the latches go.
+    /// Makes one attempt. On a conflicting lock, queues (if `may_wait`) before the latches are released.
     async fn try_lock(
         &self,
         command: &LockCommand,
@@ -170,7 +175,7 @@ impl Scheduler {
     }
 }
 
-/// The transactions that have the lock described.
+/// Returns the transactions that hold the given lock.
 fn holders(info: &LockInfo) -> Vec<Timestamp> {
     if info.shared_lock_infos.is_empty() {
         return vec![Timestamp(info.lock_version)];
@@ -178,7 +183,7 @@ fn holders(info: &LockInfo) -> Vec<Timestamp> {
     info.shared_lock_infos.iter().map(|shared| Timestamp(shared.lock_version)).collect()
 }
 
-/// `None`: do not wait.
+/// Returns the deadline for a request's wait timeout, or `None` if it must not wait.
 fn wait_deadline(wait_timeout_ms: i64) -> Option<tokio::time::Instant> {
     let ms = match wait_timeout_ms {
         ..0 => return None,

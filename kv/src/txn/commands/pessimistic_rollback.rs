@@ -1,4 +1,4 @@
-//! KVPessimisticRollback.
+//! The `KVPessimisticRollback` command.
 
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::{PessimisticRollbackRequest, PessimisticRollbackResponse};
@@ -9,7 +9,12 @@ use crate::txn::error::Result;
 use crate::txn::scheduler::Scheduler;
 
 impl Scheduler {
-    /// Gives pessimistic locks back: those on `keys`, or all of the transaction in the region.
+    /// Releases the transaction's pessimistic locks on `keys`, or all of them in the region if no keys are
+    /// given.
+    ///
+    /// # Errors
+    ///
+    /// Fails on a region or storage error.
     pub async fn pessimistic_rollback(
         &self,
         req: &PessimisticRollbackRequest,

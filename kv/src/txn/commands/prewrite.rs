@@ -1,4 +1,4 @@
-//! KvPrewrite: first phase, async commit, and one-phase commit.
+//! The `KvPrewrite` command: the first phase of two-phase commit, async commit, and one-phase commit.
 
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::prewrite_request::PessimisticAction;
@@ -16,20 +16,25 @@ use crate::txn::error::{Error, Result};
 use crate::txn::lock_manager::concurrency::InFlightLocks;
 use crate::txn::scheduler::Scheduler;
 
-/// What a whole request came to.
+/// The outcome of a whole prewrite request.
 enum Outcome {
-    /// Everything is prewritten, or committed by 1PC; the largest min_commit_ts.
+    /// All keys are prewritten, or committed by 1PC. Holds the largest `min_commit_ts`.
     Prewritten(MvccTxn, InFlightLocks, Timestamp),
-    /// A repeated request of a transaction that is committed.
+    /// The request is a retry of a transaction that has already committed.
     Committed(Timestamp),
-    /// Locks of other transactions are in the way.
+    /// Other transactions hold conflicting locks.
     Locked(Vec<KeyError>),
     /// Neither async commit nor 1PC is possible.
     FallBack,
 }
 
 impl Scheduler {
-    /// Locks the keys with their new values, or commits them at once.
+    /// Locks the keys with their new values, or commits them directly with 1PC.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `WriteConflict`, `AlreadyExists`, `AssertionFailed`, `PessimisticLockNotFound` or
+    /// `BelowSafePoint`, or on a region error. Conflicting locks are returned in the response.
     pub async fn prewrite(&self, req: PrewriteRequest) -> Result<PrewriteResponse> {
         let ctx = req.context.clone().unwrap_or_default();
         let wants_async = req.use_async_commit;
@@ -83,7 +88,8 @@ impl Scheduler {
         let mut one_phase: Vec<OnePhaseLock> = Vec::new();
         let mut min_commit_ts = Timestamp::ZERO;
         let mut locked = Vec::new();
-        // Shared locks last: what became of a repeated request tell the others.
+        // Handle shared locks last, because only the other keys reveal whether a retried request has
+        // committed.
         let (shared, exclusive): (Vec<_>, Vec<_>) = mutations.iter().partition(|m| m.is_shared());
         for mutation in exclusive.into_iter().chain(shared) {
             let mut out =
@@ -114,19 +120,19 @@ impl Scheduler {
             return Ok(Outcome::Locked(locked));
         }
         if props.kind == CommitKind::OnePhase {
-            // Without any lock there is nothing to order: any timestamp above start_ts will do.
+            // Without any lock there is nothing to order, so any timestamp above `start_ts` is valid.
             min_commit_ts = min_commit_ts.max(props.start_ts.next());
             commit_one_phase(&mut txn, reader, one_phase, min_commit_ts)?;
         }
         if props.kind == CommitKind::Async {
-            // Checks alone leave no lock, but take part: zero would say that this region did not.
+            // Existence checks leave no lock, but returning zero would signal a fallback to two-phase commit.
             min_commit_ts = min_commit_ts.max(props.min_commit_ts).max(props.start_ts.next());
         }
         Ok(Outcome::Prewritten(txn, in_flight, min_commit_ts))
     }
 }
 
-/// Errors that a repeated request of a committed transaction runs into.
+/// Returns whether a retry of an already committed transaction could cause this error.
 fn may_be_committed(error: &Error) -> bool {
     match error {
         Error::WriteConflict(c) => c.conflict_commit_ts > c.start_ts,
@@ -162,7 +168,7 @@ fn read_request(ctx: &Context, req: PrewriteRequest) -> Result<(PrewriteProps, V
             .ok_or_else(|| Error::InvalidRequest("for_update_ts_constraints index out of range".into()))?;
         mutation.expected_for_update_ts = Some(Timestamp(constraint.expected_for_update_ts));
     }
-    // The record that async commit looks for on each key is not kept for shared locks.
+    // Async commit needs a write record on every key, which shared locks do not retain.
     let kind = match kind {
         CommitKind::Async if mutations.iter().any(Mutation::is_shared) => CommitKind::TwoPhase,
         kind => kind,

@@ -1,4 +1,4 @@
-//! KvResolveLock.
+//! The `KvResolveLock` command.
 
 use std::collections::HashMap;
 
@@ -11,13 +11,18 @@ use crate::txn::actions::resolve_lock::resolve_lock;
 use crate::txn::error::Result;
 use crate::txn::scheduler::Scheduler;
 
-/// Keys resolved by one write.
+/// Maximum number of keys resolved by one write.
 const BATCH_KEYS_MAX: usize = 2048;
-/// Such writes on their way at once: they share the disk's syncs.
+/// Maximum number of concurrent writes, which share disk syncs.
 const BATCHES_MAX: usize = 8;
 
 impl Scheduler {
-    /// Finishes locks of transactions whose fate is known: on the keys named, or in the whole region.
+    /// Commits or rolls back the locks of transactions whose status is known, on the given keys or in the
+    /// whole region.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a commit timestamp is invalid, or on a region or storage error.
     pub async fn resolve_lock(&self, req: &ResolveLockRequest) -> Result<ResolveLockResponse> {
         let ctx = req.context.clone().unwrap_or_default();
         let fates: HashMap<Timestamp, Timestamp> = if req.start_version == 0 {
@@ -28,7 +33,7 @@ impl Scheduler {
         for (start_ts, commit_ts) in fates.iter().filter(|(_, commit_ts)| !commit_ts.is_zero()) {
             check_commit_ts(*start_ts, *commit_ts)?;
         }
-        // As with every rollback, no later commit may land on the start_ts.
+        // As with any rollback, no later commit may use the `start_ts` as its timestamp.
         for start_ts in fates.keys() {
             self.observe_ts(*start_ts).await?;
         }

@@ -1,4 +1,4 @@
-//! KvTxnHeartBeat.
+//! The `KvTxnHeartBeat` command.
 
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::{TxnHeartBeatRequest, TxnHeartBeatResponse};
@@ -9,7 +9,11 @@ use crate::txn::error::Result;
 use crate::txn::scheduler::Scheduler;
 
 impl Scheduler {
-    /// Keeps a transaction alive.
+    /// Extends the TTL of a transaction's primary lock.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `TxnNotFound` if the primary lock is gone, or on a region error.
     pub async fn txn_heart_beat(&self, req: &TxnHeartBeatRequest) -> Result<TxnHeartBeatResponse> {
         let ctx = req.context.clone().unwrap_or_default();
         let primary = Key::from_raw(&req.primary_lock);

@@ -1,9 +1,9 @@
-//! What readers and async-commit or 1PC writers must know of each other (facts: every later commit is above every
-//! read that was served).
+//! Concurrency manager: ensures that async-commit and 1PC transactions commit at a timestamp above every read
+//! already served. Counterpart of TiKV's `ConcurrencyManager`.
 //!
-//! A reader first raises `max_ts`, then looks for in-flight locks, then takes its snapshot. A writer first makes its
-//! lock visible, then derives min_commit_ts from `max_ts`, and keeps the lock visible until its write is applied.
-//! So either the reader sees the lock, or the writer sees the reader's timestamp.
+//! A reader first raises `max_ts`, then checks for in-flight locks, then takes its snapshot. A writer first
+//! publishes its lock, then derives `min_commit_ts` from `max_ts`, and keeps the lock published until its
+//! write is applied. Either the reader sees the lock, or the writer sees the reader's timestamp.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
@@ -19,7 +19,7 @@ use crate::mvcc::key::Key;
 use crate::mvcc::lock::Lock;
 
 const SHARD_COUNT: usize = 64;
-/// For so many locks an empty shard keeps room.
+/// Capacity that an empty shard retains.
 const SHARD_ROOM: usize = 14;
 
 struct Entry {
@@ -35,7 +35,8 @@ struct Shard {
 
 struct Inner {
     max_ts: AtomicU64,
-    /// Locks in all shards; raised before and lowered after the lock is in its shard.
+    /// Number of locks in all shards. Incremented before a lock is inserted and decremented after it is
+    /// removed.
     lock_count: AtomicUsize,
     shards: Vec<Shard>,
     hasher: RandomState,
@@ -64,13 +65,13 @@ impl Default for ConcurrencyManager {
 }
 
 impl ConcurrencyManager {
-    /// The largest timestamp any read was served at.
+    /// Returns the largest timestamp at which a read has been served.
     #[must_use]
     pub fn max_ts(&self) -> Timestamp {
         Timestamp(self.0.max_ts.load(Ordering::SeqCst))
     }
 
-    /// Notes a read at `ts`; a read of the newest version (`MAX`) does not count.
+    /// Records a read at `ts`. Reads of the latest version (`Timestamp::MAX`) are ignored.
     pub fn update_max_ts(&self, ts: Timestamp) {
         if ts != Timestamp::MAX && self.0.max_ts.load(Ordering::SeqCst) < ts.0 {
             self.0.max_ts.fetch_max(ts.0, Ordering::SeqCst);
@@ -81,12 +82,12 @@ impl ConcurrencyManager {
         &self.0.shards[self.0.hasher.hash_one(encoded) as usize % SHARD_COUNT]
     }
 
-    /// An empty set of in-flight locks.
+    /// Creates an empty set of in-flight locks.
     pub fn in_flight(&self) -> InFlightLocks {
         InFlightLocks { manager: self.clone(), keys: Vec::new() }
     }
 
-    /// The in-flight lock that blocks a read of `key` at `read_ts`.
+    /// Returns the in-flight lock that blocks a read of `key` at `read_ts`, if any.
     #[must_use]
     pub fn blocking_lock(&self, key: &Key, read_ts: Timestamp, bypass: &[u64]) -> Option<LockInfo> {
         if self.0.lock_count.load(Ordering::SeqCst) == 0 {
@@ -97,7 +98,8 @@ impl ConcurrencyManager {
         entry.lock.blocks_read(key.raw(), read_ts, bypass).then(|| entry.lock.to_info(key.raw().clone()))
     }
 
-    /// The first found in-flight lock that blocks a read of `[start, end)` (PD form, empty end = unbounded).
+    /// Returns any in-flight lock that blocks a read of `[start, end)` (encoded keys; an empty end means
+    /// unbounded).
     #[must_use]
     pub fn blocking_lock_in_range(
         &self,
@@ -120,8 +122,8 @@ impl ConcurrencyManager {
         })
     }
 
-    /// The smallest of what `bound` says of the locks in flight. A lock that comes later takes its `min_commit_ts` from `max_ts` as
-    /// it is now, or above.
+    /// Returns the minimum of `bound` over all in-flight locks. Locks added later derive their
+    /// `min_commit_ts` from the current `max_ts` or a larger one.
     #[must_use]
     pub fn smallest_in_flight(&self, bound: impl Fn(&Lock) -> Timestamp) -> Option<Timestamp> {
         if self.0.lock_count.load(Ordering::SeqCst) == 0 {
@@ -147,7 +149,7 @@ impl ConcurrencyManager {
 }
 
 impl InFlightLocks {
-    /// Makes `lock` visible to readers and gives it the smallest min_commit_ts no served read has seen.
+    /// Publishes `lock` to readers and raises its `min_commit_ts` above every read served so far.
     pub fn add(&mut self, key: &Key, lock: &mut Lock) {
         let inner = &self.manager.0;
         inner.lock_count.fetch_add(1, Ordering::SeqCst);
@@ -159,7 +161,7 @@ impl InFlightLocks {
         drop(locks);
         match previous {
             None => self.keys.push(key.encoded().to_vec()),
-            // A request that names a key twice.
+            // The request contains the same key twice.
             Some(entry) => {
                 let same = entry.lock.start_ts == lock.start_ts;
                 assert!(same, "two transactions hold the latch of one key");
@@ -168,19 +170,19 @@ impl InFlightLocks {
         }
     }
 
-    /// Whether there is nothing in flight.
+    /// Returns whether the set is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.keys.is_empty()
     }
 
-    /// Takes all locks back.
+    /// Removes all locks of this set and wakes waiting readers.
     pub fn clear(&mut self) {
         for key in self.keys.drain(..) {
             let shard = self.manager.shard(&key);
             let mut locks = shard.locks.lock();
             locks.remove(&key);
-            // Each read of a range walks through all the room that a large transaction has left.
+            // Range reads iterate over the whole capacity, so release what a large transaction allocated.
             if locks.is_empty() {
                 locks.shrink_to(SHARD_ROOM);
             }

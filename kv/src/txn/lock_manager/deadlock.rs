@@ -1,10 +1,10 @@
 //! The wait-for graph of transactions blocked on pessimistic locks.
 //!
-//! An edge says: this transaction waits for that one, on this key. The transaction whose edge would close a circle
-//! is the one that fails. Pure: no clock, no locks.
+//! An edge means that one transaction waits for another on a key. The transaction whose edge would close a
+//! cycle is the deadlock victim. The graph is pure: it reads no clock and takes no locks.
 //!
-//! Every store has one of its own waiters, which finds at once what it can. The store that leads the region of the first key has one
-//! of all stores' waiters as well; see `server/deadlock.rs`.
+//! Every store keeps a graph of its own waiters, which detects local deadlocks immediately. The store that
+//! leads the first region also keeps a cluster-wide graph; see `server::deadlock`.
 
 use std::collections::{HashMap, HashSet};
 use std::time::{Duration, Instant};
@@ -13,18 +13,18 @@ use bytes::Bytes;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb;
 
-/// An edge this old is not believed any more: no wait lasts so long, its end was not heard of.
+/// Edges older than this are ignored. No wait lasts this long, so their removal must have been lost.
 const AGE_MAX: Duration = Duration::from_secs(10);
 
 /// One transaction waiting for another.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Edge {
     pub holder: Timestamp,
-    /// The key waited on, request form.
+    /// The raw key being waited on.
     pub key: Bytes,
-    /// Who told of it: 0 for this store, else the number of a stream.
+    /// The reporter of the edge: 0 for this store, otherwise a detector session ID.
     pub owner: u64,
-    /// When it was told.
+    /// Time at which the edge was reported.
     pub at: Instant,
 }
 
@@ -34,7 +34,7 @@ pub struct WaitForGraph {
     edges: HashMap<Timestamp, Vec<Edge>>,
 }
 
-/// A 64-bit hash of a key as carried in deadlock reports.
+/// Returns the 64-bit key hash used in deadlock reports.
 #[must_use]
 pub fn key_hash(key: &[u8]) -> u64 {
     let mut digest = crc64fast::Digest::new();
@@ -43,7 +43,11 @@ pub fn key_hash(key: &[u8]) -> u64 {
 }
 
 impl WaitForGraph {
-    /// Adds the edge unless it closes a circle, which it then describes. `edge.at` is now.
+    /// Adds an edge. Its `reported_at` is used as the current time.
+    ///
+    /// # Errors
+    ///
+    /// Returns the deadlock, without adding the edge, if the edge would close a cycle.
     pub fn add(&mut self, waiter: Timestamp, edge: Edge) -> Result<(), kvrpcpb::Deadlock> {
         if let Some(path) = self.path(edge.holder, waiter, edge.at) {
             return Err(deadlock(waiter, edge.holder, &edge.key, &path));
@@ -52,7 +56,7 @@ impl WaitForGraph {
         Ok(())
     }
 
-    /// Removes one edge of those that `owner` told of.
+    /// Removes one matching edge reported by `session_id`.
     pub fn remove(&mut self, owner: u64, waiter: Timestamp, holder: Timestamp, key: &[u8]) {
         if let Some(edges) = self.edges.get_mut(&waiter) {
             let same = |e: &Edge| e.owner == owner && e.holder == holder && e.key == key;
@@ -70,7 +74,7 @@ impl WaitForGraph {
         self.edges.remove(&waiter);
     }
 
-    /// Removes everything that `owner` told of, and what is too old to be believed.
+    /// Removes all edges reported by `session_id`, and all expired edges.
     pub fn remove_owner(&mut self, owner: u64, now: Instant) {
         self.edges.retain(|_, edges| {
             edges.retain(|e| e.owner != owner && !is_outdated(e, now));
@@ -78,7 +82,7 @@ impl WaitForGraph {
         });
     }
 
-    /// The edges from `from` to `to`, if `to` can be reached.
+    /// Returns a path from `from` to `to`, if there is one.
     fn path(&self, from: Timestamp, to: Timestamp, now: Instant) -> Option<Vec<(Timestamp, Edge)>> {
         if from == to {
             return Some(Vec::new());
@@ -101,13 +105,13 @@ impl WaitForGraph {
         None
     }
 
-    /// Number of transactions waiting.
+    /// Returns the number of waiting transactions.
     #[must_use]
     pub fn len(&self) -> usize {
         self.edges.len()
     }
 
-    /// Whether nobody waits.
+    /// Returns whether no transaction is waiting.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.edges.is_empty()
@@ -217,13 +221,13 @@ mod tests {
         let edge = |owner| Edge { holder: ts(2), key: A, owner, at: now };
         graph.add(ts(1), edge(7)).unwrap();
         graph.remove(8, ts(1), ts(2), &A);
-        assert!(add(&mut graph, 2, 1, &B, now).is_err(), "another's edge is not removed");
+        assert!(add(&mut graph, 2, 1, &B, now).is_err(), "another session's edge must not be removed");
         graph.remove_owner(7, now);
         assert!(graph.is_empty());
         graph.add(ts(1), edge(7)).unwrap();
         let later = now + AGE_MAX + Duration::from_millis(1);
         add(&mut graph, 2, 1, &B, later).unwrap();
         graph.remove_owner(0, later);
-        assert!(graph.is_empty(), "what is too old goes as well");
+        assert!(graph.is_empty(), "expired edges are removed too");
     }
 }

@@ -1,8 +1,9 @@
-//! Latches: writers of the same key run one after the other.
+//! Latches: serialize write commands on the same key. Counterpart of TiKV's `Latches`.
 //!
-//! A key is known by a hash of 64 bits, so that two keys practically never share a latch; one exists only while it is held. A command
-//! takes its latches in ascending order: two commands never wait for each other in a circle. A latch is handed over to the
-//! longest waiter. Taking is cancel-safe: a waiter that goes away passes the latch on.
+//! A key is identified by a 64-bit hash, so distinct keys practically never share a latch, and a latch exists
+//! only while it is held. A command acquires its latches in ascending order, which prevents deadlocks.
+//! Waiters are served first in, first out. Acquisition is cancel-safe: a cancelled waiter passes the latch
+//! on.
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::{BuildHasher, RandomState};
@@ -14,11 +15,11 @@ use tokio::sync::oneshot;
 
 const SHARD_COUNT: usize = 64;
 
-/// Those who wait for a latch that is held.
+/// The waiters for a held latch.
 type Waiters = VecDeque<oneshot::Sender<Latch>>;
 
 struct Inner {
-    /// The latches that are held, by hash of their key.
+    /// The held latches, by key hash.
     shards: Vec<Mutex<HashMap<u64, Waiters, ahash::RandomState>>>,
     hasher: RandomState,
 }
@@ -27,7 +28,7 @@ struct Inner {
 #[derive(Clone)]
 pub struct Latches(Arc<Inner>);
 
-/// One latch held.
+/// A held latch.
 struct Latch {
     /// `None` once released.
     latches: Option<Arc<Inner>>,
@@ -53,7 +54,7 @@ impl Inner {
 }
 
 impl Latches {
-    /// Takes the latches of `keys`, waiting for those who hold them.
+    /// Acquires the latches of `keys`, waiting for their current holders.
     pub async fn acquire<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) -> LatchGuard {
         let mut hashes: SmallVec<[u64; 8]> = keys.map(|k| self.0.hasher.hash_one(k)).collect();
         hashes.sort_unstable();
@@ -82,7 +83,7 @@ impl Latches {
         };
         match waiting {
             None => Latch { latches: Some(self.0.clone()), hash },
-            // The sender stays until it hands the latch over.
+            // The sender is only consumed by passing the latch on.
             Some(receiver) => receiver.await.expect("a latch outlives its waiters"),
         }
     }
@@ -105,7 +106,7 @@ impl Drop for Latch {
             let latch = Latch { latches: Some(latches.clone()), hash: self.hash };
             match next.send(latch) {
                 Ok(()) => return,
-                // The waiter is gone: disarm its latch and try the next one.
+                // The waiter was cancelled: disarm its latch and try the next one.
                 Err(mut latch) => latch.latches = None,
             }
         }

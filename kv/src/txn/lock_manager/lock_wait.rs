@@ -1,9 +1,10 @@
-//! Transactions that wait for a pessimistic lock, in a queue per key.
+//! Wait queues for pessimistic locks, one per key.
 //!
-//! Whoever waits longest is woken first and tries again; the others stay. A wake-up is a token: unless the woken one
-//! got the lock or queued up again, dropping it wakes the next. So no wake-up is lost when a waiter goes away.
+//! The longest waiter is woken first and retries while the others keep waiting. A wakeup is a token: unless
+//! the woken waiter acquires the lock or queues again, dropping the token wakes the next one. No wakeup is
+//! therefore lost when a waiter is cancelled.
 //!
-//! A lock may be shared: then its waiter waits for all who have it.
+//! A waiter for a shared lock waits for all of its holders.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -20,25 +21,26 @@ use tokio::sync::{mpsc, oneshot};
 use super::deadlock::{Edge, WaitForGraph, key_hash};
 use crate::mvcc::key::Key;
 
-/// Longest wait; below the 2 s after which some clients give the request up.
+/// Maximum wait per request. It is below the 2 s after which some clients abandon a request.
 pub const WAIT_MS_MAX: u64 = 1000;
-/// After a woken transaction failed with a conflict, its retry gets this head start before the next is woken.
+/// When a woken transaction fails with a write conflict, its retry gets this head start before the next
+/// waiter is woken.
 const PASS_ON_DELAY: Duration = Duration::from_millis(5);
 
-/// Why a waiter is woken.
+/// The reason why a waiter is woken.
 pub enum Wake {
-    /// The lock is gone; try again.
+    /// The lock was released; retry.
     Released(WakeToken),
-    /// Another transaction got the lock, and waiting for that one would never end.
+    /// Another transaction acquired the lock, and waiting for it would deadlock.
     Deadlock(Box<Deadlock>),
 }
 
 struct Waiter {
     start_ts: Timestamp,
     holders: Vec<Timestamp>,
-    /// When the holders were last seen to change.
+    /// Time at which the holders last changed.
     holder_since: Instant,
-    /// Whether it wants to share the lock.
+    /// Whether the waiter requests a shared lock.
     shared: bool,
     /// Whether the wait is an edge in the graph.
     in_graph: bool,
@@ -55,11 +57,11 @@ struct State {
 #[derive(Default)]
 struct Inner {
     state: Mutex<State>,
-    /// Waiters in all queues: lets a release skip the mutex.
+    /// Number of waiters in all queues. Lets a release skip the mutex.
     waiting: AtomicUsize,
-    /// To the store that looks for circles over all stores.
+    /// Channel to the cluster-wide deadlock detector.
     detector: OnceLock<mpsc::Sender<DeadlockRequest>>,
-    /// Something did not fit in there.
+    /// An update was dropped because the channel was full.
     lost: AtomicBool,
 }
 
@@ -67,12 +69,12 @@ struct Inner {
 #[derive(Clone, Default)]
 pub struct LockWait(Arc<Inner>);
 
-/// The duty to wake the next waiter of a key.
+/// The obligation to wake the next waiter of a key. Dropping it does so.
 pub struct WakeToken {
     queue: Option<(LockWait, Vec<u8>)>,
 }
 
-/// A place in a queue; leaves it on drop.
+/// A position in a wait queue. Dropping it leaves the queue.
 pub struct WaitHandle {
     lock_wait: LockWait,
     key: Key,
@@ -80,17 +82,17 @@ pub struct WaitHandle {
     receiver: oneshot::Receiver<Wake>,
 }
 
-/// Who wants to wait for what.
+/// A request to wait for a lock.
 pub struct WaitRequest<'a> {
     pub key: &'a Key,
     pub start_ts: Timestamp,
-    /// Who has the lock, or is to have it before.
+    /// The transactions that hold the lock or are queued ahead for it.
     pub holders: &'a [Timestamp],
-    /// Whether a shared lock is wanted.
+    /// Whether a shared lock is requested.
     pub shared: bool,
-    /// The place in the queue from an earlier wait of the same request.
+    /// The queue position from an earlier wait of the same request.
     pub ticket: Option<u64>,
-    /// False when the transaction holds no lock yet: nobody can wait for it.
+    /// False if the transaction holds no lock yet, so that it cannot be part of a cycle.
     pub detect_deadlock: bool,
 }
 
@@ -111,7 +113,12 @@ impl State {
 }
 
 impl LockWait {
-    /// Queues up. Call while holding the key's latch and having seen the lock, so that its release comes later.
+    /// Adds a waiter. Call this while holding the key's latch and after seeing the lock, so that its release
+    /// cannot be missed.
+    ///
+    /// # Errors
+    ///
+    /// Returns the deadlock if the wait would close a cycle on this store.
     pub fn enqueue(&self, request: &WaitRequest<'_>) -> Result<WaitHandle, Deadlock> {
         let raw: &Bytes = request.key.raw();
         let mut state = self.0.state.lock();
@@ -148,12 +155,12 @@ impl LockWait {
         Ok(WaitHandle { lock_wait: self.clone(), key: request.key.clone(), ticket, receiver })
     }
 
-    /// The lock of `key` is gone: wakes its longest waiter.
+    /// Wakes the longest waiter of an encoded key whose lock was released.
     pub fn wake(&self, encoded: &[u8]) {
         if self.0.waiting.load(Ordering::SeqCst) == 0 {
             return;
         }
-        // A waiter that is going away drops the token, which would come back here: send outside the mutex.
+        // Send outside the mutex: a cancelled waiter drops the token, which re-enters this function.
         let woken = {
             let mut state = self.0.state.lock();
             let first = state.queues.get(encoded).and_then(|q| q.keys().next().copied());
@@ -161,13 +168,13 @@ impl LockWait {
         };
         if let Some(waiter) = woken {
             let queue = Some((self.clone(), encoded.to_vec()));
-            // On failure the token wakes the next one when it drops here.
+            // If the send fails, dropping the token wakes the next waiter.
             let _ = waiter.sender.send(Wake::Released(WakeToken { queue }));
         }
     }
 
-    /// `holder` got the lock of `key`: everyone in the queue waits for it now. Those who want to share it with others are not kept by
-    /// one that is shared.
+    /// Updates the waiters of `key` to wait for its new `holder`. A shared lock does not block waiters that
+    /// also request a shared lock.
     pub fn locked_by(&self, key: &Key, holder: Timestamp, shared: bool) {
         if self.0.waiting.load(Ordering::SeqCst) == 0 {
             return;
@@ -228,12 +235,13 @@ impl LockWait {
         Some(waiter)
     }
 
-    /// From now on everything that begins and ends is told there, in order; see [`LockWait::edges`] for what was before.
+    /// Sends all future wait-for updates to `detector`, in order. Use `edges` for the waits that already
+    /// exist.
     pub fn tell_to(&self, detector: mpsc::Sender<DeadlockRequest>) {
-        assert!(self.0.detector.set(detector).is_ok(), "told to two detectors");
+        assert!(self.0.detector.set(detector).is_ok(), "the detector is already set");
     }
 
-    /// Called under the mutex, so that what is told is in order.
+    /// Sends an update to the detector. Called under the mutex, so that updates stay in order.
     fn tell(&self, tp: DeadlockRequestType, entry: WaitForEntry) {
         if let Some(detector) = self.0.detector.get()
             && detector.try_send(DeadlockRequest { tp: tp.into(), entry: Some(entry) }).is_err()
@@ -242,13 +250,14 @@ impl LockWait {
         }
     }
 
-    /// Whether something was not told since the last call.
+    /// Returns whether an update was dropped since the last call.
     #[must_use]
     pub fn take_lost(&self) -> bool {
         self.0.lost.swap(false, Ordering::SeqCst)
     }
 
-    /// Who waits for whom on this store, with the time of the wait. `forget` runs while nothing can change.
+    /// Returns this store's wait-for edges with their wait times. `under_lock` runs while the queues cannot
+    /// change.
     #[must_use]
     pub fn edges(&self, forget: impl FnOnce()) -> Vec<WaitForEntry> {
         let state = self.0.state.lock();
@@ -256,13 +265,13 @@ impl LockWait {
         state.waits(|waiter| waiter.in_graph)
     }
 
-    /// The same with those that hold no lock themselves.
+    /// Returns all waits, including those of transactions that hold no lock.
     #[must_use]
     pub fn all(&self) -> Vec<WaitForEntry> {
         self.0.state.lock().waits(|_| true)
     }
 
-    /// Tells of a wait again, if it is still there.
+    /// Reports a wait to the detector again, if it still exists.
     pub fn tell_again(&self, wait: &WaitForEntry) {
         let state = self.0.state.lock();
         if ticket_of(&state, wait).is_some() {
@@ -270,7 +279,7 @@ impl LockWait {
         }
     }
 
-    /// Ends a wait that closes a circle of several stores. `false` when it has ended already.
+    /// Fails a wait that closes a cross-store cycle. Returns false if the wait has already ended.
     pub fn fail(&self, wait: &WaitForEntry, deadlock: Deadlock) -> bool {
         let woken = {
             let mut state = self.0.state.lock();
@@ -280,7 +289,7 @@ impl LockWait {
         woken.is_some_and(|waiter| waiter.sender.send(Wake::Deadlock(Box::new(deadlock))).is_ok())
     }
 
-    /// The first in the queue of `key` that wants it for itself, unless it stands behind `ticket`.
+    /// Returns the first exclusive waiter for `key` that is ahead of `ticket`.
     #[must_use]
     pub fn exclusive_ahead(&self, key: &Key, ticket: Option<u64>) -> Option<Timestamp> {
         if self.0.waiting.load(Ordering::SeqCst) == 0 {
@@ -292,7 +301,7 @@ impl LockWait {
         ahead.find(|(_, waiter)| !waiter.shared).map(|(_, waiter)| waiter.start_ts)
     }
 
-    /// Number of waiters.
+    /// Returns the number of waiters.
     #[must_use]
     pub fn waiting(&self) -> usize {
         self.0.waiting.load(Ordering::SeqCst)
@@ -313,7 +322,7 @@ fn entry(waiter: Timestamp, holder: Timestamp, key: &Bytes) -> WaitForEntry {
     }
 }
 
-/// The place of a wait in its queue.
+/// Returns the encoded key and ticket of a wait.
 fn ticket_of(state: &State, wait: &WaitForEntry) -> Option<(Vec<u8>, u64)> {
     let encoded = rutile_proto::codec::encoded_bytes(&wait.key);
     let same = |w: &Waiter| {
@@ -324,22 +333,22 @@ fn ticket_of(state: &State, wait: &WaitForEntry) -> Option<(Vec<u8>, u64)> {
 }
 
 impl WaitHandle {
-    /// The place in the queue, for a later wait of the same request on the same key.
+    /// Returns the queue position, for a later wait of the same request on the same key.
     #[must_use]
     pub fn ticket(&self) -> u64 {
         self.ticket
     }
 
-    /// Waits until woken; `None` at `deadline`. Cancel-safe.
+    /// Waits until woken, or returns `None` at `deadline`. Cancel-safe.
     pub async fn wait(&mut self, deadline: tokio::time::Instant) -> Option<Wake> {
         match tokio::time::timeout_at(deadline, &mut self.receiver).await {
             Ok(Ok(wake)) => Some(wake),
-            // The sender only goes away with this very handle.
+            // The sender is only dropped together with this handle.
             Ok(Err(_)) | Err(_) => None,
         }
     }
 
-    /// How long the present holder has been seen to hold the lock, in ms.
+    /// Returns for how many milliseconds the current holder has been observed holding the lock.
     #[must_use]
     pub fn holder_age_ms(&self) -> u64 {
         let state = self.lock_wait.0.state.lock();
@@ -350,12 +359,12 @@ impl WaitHandle {
 
 impl Drop for WaitHandle {
     fn drop(&mut self) {
-        // A token already sent drops with the receiver and wakes the next one.
+        // A token that was already sent is dropped with the receiver and wakes the next waiter.
         let left = {
             let mut state = self.lock_wait.0.state.lock();
             self.lock_wait.take(&mut state, self.key.encoded(), self.ticket)
         };
-        // Who wants to share the lock may have been kept back by this one alone.
+        // This waiter may have been the only thing blocking shared waiters behind it.
         if left.is_some_and(|waiter| !waiter.shared) {
             self.lock_wait.wake(self.key.encoded());
         }
@@ -363,12 +372,13 @@ impl Drop for WaitHandle {
 }
 
 impl WakeToken {
-    /// The woken one got the lock, or queued up again.
+    /// Consumes the token, because the woken waiter acquired the lock or queued again.
     pub fn consume(mut self) {
         self.queue = None;
     }
 
-    /// The woken one failed and will probably come back with a newer timestamp: lets it go first.
+    /// Wakes the next waiter after a delay, because the woken one failed and will probably retry with a newer
+    /// timestamp.
     pub fn pass_on_later(mut self) {
         let Some((lock_wait, key)) = self.queue.take() else { return };
         if lock_wait.waiting() > 0 {

@@ -1,9 +1,12 @@
-//! Pessimistic locks that live only on the leader: they cost no replication and no fsync.
+//! In-memory pessimistic locks. They exist only on the leader and need neither replication nor fsync.
 //!
-//! Before a planned hand-over they are replicated. Otherwise they are lost with the leadership; prewrite then checks that nothing was written since (see the amend rule in
-//! `actions/prewrite.rs`). Locks of a region are valid for one term: another term starts with none. When the leader's region is
-//! split, they go with their keys: they hold in the first term of a new region, before which nobody can have led it. Access to one key
-//! is ordered by its latch.
+//! They are replicated before a planned leader transfer. Otherwise they are lost with the leadership, and
+//! prewrite then checks that the key was not written in the meantime (see the amend rule in
+//! `actions::prewrite`).
+//!
+//! A region's locks are valid for one term. When the leader's region splits, locks move with their keys and
+//! are valid in the new region's first term, which no other leader can precede. Access to a key is serialized
+//! by its latch.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -22,16 +25,16 @@ use crate::raftstore::{FIRST_TERM, RegionEvent, RegionObserver};
 use crate::mvcc::key::Key;
 use crate::mvcc::lock::{KeyLocks, Lock, locks_to_bytes, parse_locks};
 
-/// Above this many bytes new pessimistic locks are replicated instead.
+/// Memory quota. Above it, new pessimistic locks are replicated instead.
 const MEMORY_BYTES_MAX: usize = 256 << 20;
-/// A hand-over that takes longer has failed.
+/// Time for which a region accepts no in-memory locks. A leader transfer that takes longer has failed.
 const CLOSED: Duration = Duration::from_secs(5);
-/// Rough cost of a key's place in the tree, in bytes.
+/// Approximate memory overhead per key, in bytes.
 const PLACE_BYTES: usize = 112;
 
-/// A key in PD form.
+/// An encoded key.
 type LockedKey = SmallVec<[u8; 32]>;
-/// Its locks as they would be stored: a transaction may have millions.
+/// The locks of one key in their compact storage encoding, because a transaction may hold millions.
 type Stored = Box<[u8]>;
 type Locks = BTreeMap<LockedKey, Stored>;
 
@@ -40,7 +43,7 @@ struct RegionLocks {
     term: u64,
     version: u64,
     locks: Locks,
-    /// The lead is about to be handed over: until then new locks are replicated.
+    /// A leader transfer is pending; until this time, new locks are replicated.
     closed_until: Option<Instant>,
 }
 
@@ -50,11 +53,11 @@ struct Inner {
     bytes: AtomicUsize,
 }
 
-/// The pessimistic locks in memory, by region. Cheap to clone.
+/// The in-memory pessimistic locks of a store, by region. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct MemoryLocks(Arc<Inner>);
 
-/// The memory locks of one region as seen at one term and epoch.
+/// A view of one region's in-memory locks at one term and epoch.
 #[derive(Clone)]
 pub struct RegionView {
     inner: Arc<Inner>,
@@ -64,17 +67,18 @@ pub struct RegionView {
     version: u64,
 }
 
-/// Bytes of a key's locks.
+/// Returns the memory charged for a key's locks.
 fn cost(key: &[u8], stored: &[u8]) -> usize {
     PLACE_BYTES + key.len().saturating_sub(32) + stored.len()
 }
 
 fn read(stored: &[u8]) -> KeyLocks {
-    parse_locks(stored).expect("written here")
+    parse_locks(stored).expect("in-memory locks are well-formed")
 }
 
 impl MemoryLocks {
-    /// The view of a command whose snapshot has this region and term. Drops what is no longer valid.
+    /// Returns the view for a command whose snapshot has this region and term. Drops locks that are no longer
+    /// valid.
     #[must_use]
     pub fn view(&self, region: &metapb::Region, term: u64) -> RegionView {
         let version = region.region_epoch.as_ref().map_or(0, |e| e.version);
@@ -121,17 +125,17 @@ impl MemoryLocks {
         }
     }
 
-    /// A region's locks hold no longer.
+    /// Drops all locks of a region.
     fn forget(&self, region_id: RegionId) {
         if let Some((_, locks)) = self.0.regions.remove(&region_id) {
             let mut state = locks.lock();
-            // Views that are still around must not add any.
+            // Prevent existing views from adding locks.
             state.term = u64::MAX;
             self.0.release(std::mem::take(&mut state.locks));
         }
     }
 
-    /// Forgets the locks in `[start, end)` (PD form, empty end = unbounded) of all regions.
+    /// Drops the locks in `[start, end)` (encoded keys; an empty end means unbounded) in all regions.
     pub fn remove_range(&self, start: &[u8], end: &[u8]) {
         for region in self.0.all() {
             let locks = &mut region.lock().locks;
@@ -141,7 +145,7 @@ impl MemoryLocks {
         }
     }
 
-    /// Bytes held by all locks.
+    /// Returns the memory used by all locks, in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.0.bytes.load(Ordering::Relaxed)
@@ -163,13 +167,13 @@ impl RegionObserver for MemoryLocks {
 }
 
 impl Inner {
-    /// The locks of all regions. A split adds a region to the map while it holds its parent's locks: nobody may lock a region while
-    /// looking at the map.
+    /// Returns the lock tables of all regions. A split inserts into the map while holding the parent's mutex,
+    /// so a region must never be locked while the map is being accessed.
     fn all(&self) -> Vec<Arc<Mutex<RegionLocks>>> {
         self.regions.iter().map(|region| Arc::clone(region.value())).collect()
     }
 
-    /// Removes a lock wherever a split has taken it.
+    /// Removes a lock from whichever region a split has moved it to.
     fn remove_moved(&self, encoded: &[u8], start_ts: Timestamp) {
         loop {
             let regions = self.all();
@@ -179,7 +183,7 @@ impl Inner {
                     return;
                 }
             }
-            // Another split may have moved it from a region not looked at yet to one that was not there.
+            // A concurrent split may have moved it from an unvisited region to a new one.
             if self.regions.len() <= regions.len() {
                 return;
             }
@@ -192,12 +196,13 @@ impl Inner {
     }
 }
 
-/// `[start, end)`; an empty end is unbounded, one before the start holds nothing.
+/// Converts `[start, end)` to range bounds. An empty end is unbounded, and an end before the start gives an
+/// empty range.
 fn bounds<'a>(start: &'a [u8], end: &'a [u8]) -> (Bound<&'a [u8]>, Bound<&'a [u8]>) {
     (Bound::Included(start), if end.is_empty() { Bound::Unbounded } else { Bound::Excluded(end.max(start)) })
 }
 
-/// Takes one transaction's lock on a key out; answers how many bytes that frees.
+/// Removes one transaction's lock on a key and returns the number of bytes freed.
 fn take(locks: &mut Locks, encoded: &[u8], start_ts: Timestamp) -> Option<usize> {
     let stored = locks.get_mut(encoded)?;
     let mut held = read(stored);
@@ -229,26 +234,27 @@ impl RegionView {
             .get_or_insert_with(|| self.inner.regions.entry(self.region_id).or_insert_with(fresh).clone())
     }
 
-    /// Takes no more locks for a while; answers the keys (PD form) that have some.
+    /// Stops accepting in-memory locks for a while, and returns the encoded keys that are locked.
     pub fn close(&mut self) -> Vec<Vec<u8>> {
         let mut state = self.state().lock();
         state.closed_until = Some(Instant::now() + CLOSED);
         state.locks.keys().map(|key| key.to_vec()).collect()
     }
 
-    /// The locks on `encoded`.
+    /// Returns the locks on an encoded key.
     #[must_use]
     pub fn get(&self, encoded: &[u8]) -> KeyLocks {
         self.with(|locks| locks.get(encoded).map(|stored| read(stored))).flatten().unwrap_or_default()
     }
 
-    /// Puts a lock in place of the one that its transaction has there; false when it has to be replicated: memory is short, the view is outdated, or the lead is handed over.
+    /// Sets or replaces a transaction's lock on a key. Returns false if the lock must be replicated instead:
+    /// the quota is exceeded, the view is stale, or a leader transfer is pending.
     #[must_use]
     pub fn put(&mut self, key: &Key, lock: Lock) -> bool {
         if self.inner.bytes.load(Ordering::Relaxed) + PLACE_BYTES > MEMORY_BYTES_MAX {
             return false;
         }
-        // The region cannot be closed between the look and the lock.
+        // Check and insert under one mutex, so that the region cannot be closed in between.
         let (term, version) = (self.term, self.version);
         let mut state = self.state().lock();
         if (state.term, state.version) != (term, version)
@@ -280,7 +286,8 @@ impl RegionView {
         }
     }
 
-    /// Copies the locks in `[start, end)` (PD form, empty end = unbounded) that `want` accepts, in key order.
+    /// Returns the locks in `[start, end)` (encoded keys; an empty end means unbounded) that pass `filter`,
+    /// in key order.
     #[must_use]
     pub fn scan(&self, start: &[u8], end: &[u8], want: impl Fn(&Lock) -> bool) -> Vec<(Vec<u8>, Lock)> {
         self.with(|locks| {
@@ -351,15 +358,15 @@ mod tests {
         };
         split(None);
         split(Some(8));
-        assert!(table.view(&left, FIRST_TERM).get(a.encoded()).is_empty(), "not of this leadership");
+        assert!(table.view(&left, FIRST_TERM).get(a.encoded()).is_empty(), "a split from another term moves no locks");
         split(Some(9));
         assert_eq!(table.view(&left, FIRST_TERM).get(a.encoded())[..], *std::slice::from_ref(&lock));
         assert_eq!(table.view(&right, 9).get(z.encoded())[..], *std::slice::from_ref(&lock));
         assert!(!old.put(&a, lock.clone()), "a view from before the split adds nothing");
-        // The command that held the lock began before the split and ends behind it.
+        // The command that holds the lock started before the split and finishes after it.
         old.remove(a.encoded(), Timestamp(1));
         assert!(table.view(&left, FIRST_TERM).get(a.encoded()).is_empty());
-        // Another leader may have given the key to another transaction.
+        // Another leader may have granted the key to another transaction.
         let mut view = table.view(&left, FIRST_TERM);
         assert!(view.put(&a, lock));
         assert!(table.view(&left, FIRST_TERM + 1).get(a.encoded()).is_empty());
@@ -395,7 +402,7 @@ mod tests {
             }
             finished.send(()).unwrap();
         });
-        result.recv_timeout(std::time::Duration::from_secs(60)).expect("they wait for each other");
+        result.recv_timeout(std::time::Duration::from_secs(60)).expect("split and search deadlocked");
         done.send(()).unwrap();
         search.join().unwrap();
     }

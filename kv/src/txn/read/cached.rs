@@ -1,4 +1,4 @@
-//! Reads that are answered from memory, and what makes them so: see [`crate::mvcc::version_cache`].
+//! Serves reads from the version cache, and fills it after misses. See `mvcc::version_cache`.
 
 use std::sync::Arc;
 
@@ -13,17 +13,17 @@ use crate::raftstore::Flow;
 use crate::txn::error::Result;
 use crate::txn::scheduler::Scheduler;
 
-/// A read of the leader that looks into memory first.
+/// A leader read that tries the version cache first.
 pub struct KnownRead {
     region_id: RegionId,
-    /// What is known of the region, if it may be read now.
+    /// The region's cache and read counter, if the cache may be used now.
     known: Option<(Arc<VersionCache>, Arc<Flow>)>,
-    /// Where it is worth to read a piece in.
+    /// The key at which to fill the cache after a miss.
     unknown: Option<Vec<u8>>,
 }
 
 impl KnownRead {
-    /// What `read` finds; `None`: it must be read from the engine.
+    /// Runs `read` against the cache. Returns `None` on a miss, in which case the engine must be read.
     pub fn try_read<T>(
         &mut self,
         from: &[u8],
@@ -47,7 +47,11 @@ impl KnownRead {
 }
 
 impl Scheduler {
-    /// Begins a read that memory may answer. `None` if it needs more than the newest versions.
+    /// Starts a read that the cache may serve. Returns `None` if the read's options rule out the cache.
+    ///
+    /// # Errors
+    ///
+    /// Fails if an in-flight lock blocks the read or the read timestamp is rejected.
     pub async fn known_read(
         &self,
         ctx: &Context,
@@ -71,7 +75,7 @@ impl Scheduler {
         Ok(Some(KnownRead { region_id, known: flow.map(|flow| (cache, flow)), unknown: None }))
     }
 
-    /// After a read from the engine: the next one in its neighbourhood may find what it needs in memory.
+    /// Fills the cache after a read that missed, so that nearby reads can hit.
     pub fn learn(&self, ctx: &Context, read: Option<KnownRead>) {
         let Some(KnownRead { region_id, unknown: Some(from), .. }) = read else { return };
         let versions = self.versions();
@@ -86,7 +90,7 @@ impl Scheduler {
         if let Some(Ok(snapshot)) = self.raft().try_snapshot(ctx)
             && let Err(error) = filling.read(&snapshot)
         {
-            tracing::warn!(%region_id, %error, "versions cannot be read into memory");
+            tracing::warn!(%region_id, %error, "failed to fill the version cache");
         }
     }
 }

@@ -13,26 +13,28 @@ use super::scheduler::Scheduler;
 use crate::mvcc::ReadOptions;
 use crate::mvcc::key::Key;
 
-/// How long a read waits for an in-flight write before it answers "locked".
+/// Maximum time that a read waits for an in-flight write before it fails with `KeyIsLocked`.
 const IN_FLIGHT_WAIT: Duration = Duration::from_secs(1);
 
-/// PD form of a bound; an empty bound stays empty.
+/// Encodes a range bound. An empty bound stays empty.
 pub(super) fn encoded_bound(raw: &[u8]) -> Vec<u8> {
     if raw.is_empty() { Vec::new() } else { codec::encoded_bytes(raw) }
 }
 
-/// Whether a read looks at in-flight locks: a latest read may order itself before writes that are not applied.
+/// Returns whether a read must check in-flight locks. A read of the latest version may be ordered before
+/// writes that are not yet applied.
 fn heeds_in_flight(options: &ReadOptions) -> bool {
     options.ts != Timestamp::MAX && options.isolation != rutile_proto::kvrpcpb::IsolationLevel::Rc
 }
 
-/// Locks that do not block a read, known from its options.
+/// Returns the start timestamps of the locks that the read's options let it pass.
 fn ignored_locks(options: &ReadOptions) -> Vec<u64> {
     options.bypass_locks.iter().chain(&options.access_locks).copied().collect()
 }
 
 impl Scheduler {
-    /// The first half of a read: later commits come after it, and writes in flight that it must see are waited for.
+    /// Prepares a read: raises `max_ts` so that later commits are ordered after it, and waits for in-flight
+    /// writes that it must see.
     pub(super) async fn begin_read(&self, keys: &[Key], options: &ReadOptions) -> Result<()> {
         self.observe_ts(options.ts).await?;
         if !heeds_in_flight(options) {
@@ -49,7 +51,7 @@ impl Scheduler {
         Ok(())
     }
 
-    /// As `begin_read`, for the range `[lower, upper)` in PD form.
+    /// Like `begin_read`, for the encoded key range `[lower, upper)`.
     pub(super) async fn begin_range_read(
         &self,
         lower: &[u8],

@@ -1,8 +1,9 @@
-//! Reads of followers.
+//! Follower reads.
 //!
-//! The follower asks its leader (ReadIndex), which does what it would do for a read of its own: it raises `max_ts`, so that later
-//! commits come after the read, waits for writes in flight, and confirms its leadership. Everything the read must see is applied at
-//! the leader then: the follower waits until it has applied as much, and reads its own data.
+//! The follower sends a `ReadIndex` request to its leader, which prepares as for a local read: it raises
+//! `max_ts` so that later commits are ordered after the read, waits for in-flight writes, and confirms its
+//! leadership. Everything that the read must see is then applied on the leader. The follower waits until it
+//! has applied the same index and reads its own data.
 
 use std::time::Duration;
 
@@ -18,16 +19,16 @@ use crate::raftstore::{PeerState, RegionSnapshot, region_error};
 use crate::txn::error::{Error, Result};
 use crate::txn::scheduler::Scheduler;
 
-/// How long a follower may lag behind its leader before the read is sent elsewhere.
+/// Maximum time that a follower may take to catch up before the read is redirected.
 const CATCH_UP_MAX: Duration = Duration::from_secs(1);
-/// How long the leader may take to answer.
+/// Timeout of the request to the leader.
 const ANSWER_MAX: Duration = Duration::from_millis(1500);
 
-/// What a read looks at.
+/// The keys that a read accesses.
 pub enum ReadScope<'a> {
-    /// These keys.
+    /// Individual keys.
     Keys(&'a [Key]),
-    /// `[start, end)` in request form, empty end = unbounded.
+    /// The raw key range `[start, end)`; an empty end means unbounded.
     Range(&'a Bytes, &'a Bytes),
 }
 
@@ -46,7 +47,7 @@ fn point(key: &Bytes) -> KeyRange {
     KeyRange { start_key: key.clone(), end_key: [&key[..], &[0]].concat().into() }
 }
 
-/// The key, if a range holds no other.
+/// Returns the key if the range contains exactly one.
 fn only_key(range: &KeyRange) -> Option<Key> {
     let is_point = range.end_key.strip_suffix(&[0]).is_some_and(|key| *key == range.start_key[..]);
     is_point.then(|| Key::from_raw(&range.start_key))
@@ -60,7 +61,13 @@ fn not_ready(region_id: RegionId, reason: impl Into<String>) -> Error {
 }
 
 impl Scheduler {
-    /// What a read at `options.ts` sees, wherever this peer stands and whatever the request asks of it.
+    /// Returns a snapshot for a read at `options.ts`: a stale, follower or leader read, depending on the
+    /// request and this peer's role.
+    ///
+    /// # Errors
+    ///
+    /// Fails on a region error, if an in-flight lock blocks the read, or if the peer's data is not recent
+    /// enough.
     pub async fn read_snapshot(
         &self,
         ctx: &Context,
@@ -80,7 +87,7 @@ impl Scheduler {
         self.snapshot(ctx).await
     }
 
-    /// What a leader does before it looks at its data: see [`Scheduler::begin_read`].
+    /// Performs the leader's checks before a read; see `Scheduler::begin_read`.
     pub(in crate::txn) async fn begin(&self, options: &ReadOptions, scope: ReadScope<'_>) -> Result<()> {
         match scope {
             ReadScope::Keys(keys) => self.begin_read(keys, options).await,
@@ -98,7 +105,7 @@ impl Scheduler {
         state: &PeerState,
     ) -> Result<RegionSnapshot> {
         let region_id = ctx.region_id();
-        // What is wrong with the request is said here already.
+        // Reject invalid requests before contacting the leader.
         self.raft().check(ctx)?;
         let leader = state.leader.ok_or_else(|| region_error::not_leader(region_id, None))?;
         let request = ReadIndexRequest {
@@ -114,15 +121,15 @@ impl Scheduler {
             start_ts: options.ts.0,
             ranges: scope.ranges(),
         };
-        let others = self.other_stores().ok_or_else(|| not_ready(region_id, "no way to the leader"))?;
+        let others = self.other_stores().ok_or_else(|| not_ready(region_id, "no connection to the leader"))?;
         let asked = tokio::time::timeout(ANSWER_MAX, others.read_index(leader.store_id(), request)).await;
         let answer = match asked {
             Ok(Ok(answer)) => answer,
             failed => {
-                let reason = failed.map_or_else(|_| "no answer".to_owned(), |f| f.err().unwrap_or_default());
-                // Its leader may be gone: as a request that it refuses, this one must wake a sleeping peer.
+                let reason = failed.map_or_else(|_| "timed out".to_owned(), |f| f.err().unwrap_or_default());
+                // The leader may be down. Trigger a `not_leader` rejection, which wakes a hibernating peer.
                 let _ = self.raft().check(&Context { replica_read: false, ..ctx.clone() });
-                return Err(not_ready(region_id, format!("the leader does not answer: {reason}")));
+                return Err(not_ready(region_id, format!("the leader is not responding: {reason}")));
             }
         };
         if let Some(error) = answer.region_error {
@@ -139,13 +146,18 @@ impl Scheduler {
         Ok(self.raft().local_snapshot(ctx)?)
     }
 
-    /// As the leader: up to where a follower must have applied before it serves a read.
+    /// On the leader: returns the index that a follower must apply before serving a read.
+    ///
+    /// # Errors
+    ///
+    /// Fails on a region error or if the read timestamp is rejected. A blocking lock is returned in the
+    /// response.
     pub async fn read_index(&self, req: &ReadIndexRequest) -> Result<ReadIndexResponse> {
         let ctx = req.context.clone().unwrap_or_default();
         let ctx = Context { replica_read: false, stale_read: false, ..ctx };
         if req.start_ts > 0 {
             let options = ReadOptions::from_context(&ctx, Timestamp(req.start_ts));
-            // All of `max_ts` and the locks come before the index.
+            // Update `max_ts` and check locks for all ranges before reading the index.
             for range in &req.ranges {
                 let ready = match only_key(range) {
                     Some(key) => self.begin_read(&[key], &options).await,

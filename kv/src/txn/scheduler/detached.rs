@@ -1,4 +1,4 @@
-//! A future that runs to its end even when the one who waits for it goes away.
+//! A future that runs to completion even if its caller is cancelled.
 
 use std::future::Future;
 use std::pin::Pin;

@@ -1,4 +1,5 @@
-//! What commands share: the way from latches to the replicated write.
+//! The transaction scheduler: the path that all commands share, from latches to the replicated write.
+//! Counterpart of TiKV's `TxnScheduler`.
 
 pub(crate) mod detached;
 pub mod other_stores;
@@ -32,19 +33,24 @@ use crate::mvcc::version_cache::VersionCaches;
 use crate::pd_client::{self, PdClient};
 use crate::raftstore::{Modify, RaftKv, RegionEvent, RegionObserver, RegionSnapshot, WriteData};
 
-/// How far a client's timestamp may be ahead of what is known of the placement driver's clock: as late as this knowledge can be.
+/// Maximum amount by which a client's timestamp may exceed the estimate of PD's clock, which can lag by this
+/// much.
 const UNCERTAINTY: Duration = Duration::from_millis(100);
 
 const LOCKS_PER_WRITE: usize = 4096;
 
-/// Where fresh timestamps come from.
+/// A source of fresh timestamps.
 #[async_trait]
 pub trait TimestampSource: Send + Sync + 'static {
-    /// A timestamp larger than every one given out before.
+    /// Returns a timestamp larger than all earlier ones.
+    ///
+    /// # Errors
+    ///
+    /// Fails if PD is unavailable.
     async fn timestamp(&self) -> pd_client::Result<Timestamp>;
 }
 
-/// Timestamps of the placement driver.
+/// A timestamp source backed by PD.
 pub struct PdTimestamps(pub Arc<dyn PdClient>);
 
 #[async_trait]
@@ -62,9 +68,10 @@ struct Inner {
     latches: Latches,
     lock_wait: LockWait,
     memory_locks: MemoryLocks,
-    /// By region: the term and epoch version since when `max_ts` is above every read served elsewhere.
+    /// For each region, the term and epoch version at which `max_ts` was raised above all reads served
+    /// elsewhere.
     max_ts_synced: DashMap<RegionId, (u64, u64), ahash::RandomState>,
-    /// Versions needed only by reads below it may be gone.
+    /// The GC safe point. Versions needed only by earlier reads may be gone.
     safe_point: AtomicU64,
     resolved: ResolvedTs,
     other_stores: OnceLock<Arc<dyn OtherStores>>,
@@ -75,7 +82,7 @@ struct Inner {
 #[derive(Clone)]
 pub struct Scheduler(Arc<Inner>);
 
-/// Sees to it that a hand-over costs no lock.
+/// Replicates in-memory locks before a leader transfer, so that none is lost.
 struct LockKeeper(std::sync::Weak<Inner>);
 
 impl RegionObserver for LockKeeper {
@@ -85,22 +92,22 @@ impl RegionObserver for LockKeeper {
         let (scheduler, region) = (Scheduler(self.0.upgrade()?), region.clone());
         Some(Box::pin(async move {
             if let Err(error) = scheduler.replicate_locks(&region).await {
-                tracing::debug!(region_id = %region.region_id(), %error, "locks in memory are not handed over");
+                tracing::debug!(region_id = %region.region_id(), %error, "failed to replicate in-memory locks before the leader transfer");
             }
         }))
     }
 }
 
-/// A writing command between its latches and its write.
+/// A write command that holds its latches and snapshot but has not yet written.
 pub struct Started {
     latches: LatchGuard,
     view: RegionView,
     snapshot: RegionSnapshot,
-    /// What the command sees.
+    /// The command's reader.
     pub reader: CommandReader,
 }
 
-/// The part of a context that addresses a region.
+/// Copies the routing fields of a context and sets its term.
 fn write_context(ctx: &kvrpcpb::Context, term: u64) -> kvrpcpb::Context {
     kvrpcpb::Context {
         region_id: ctx.region_id,
@@ -111,7 +118,7 @@ fn write_context(ctx: &kvrpcpb::Context, term: u64) -> kvrpcpb::Context {
     }
 }
 
-/// The region error for a key that the region does not hold.
+/// Builds the region error for a key outside the region.
 #[must_use]
 pub fn key_not_in_region(raw_key: &bytes::Bytes, region: &metapb::Region) -> errorpb::Error {
     errorpb::Error {
@@ -127,7 +134,7 @@ pub fn key_not_in_region(raw_key: &bytes::Bytes, region: &metapb::Region) -> err
 }
 
 impl Scheduler {
-    /// A scheduler over replication.
+    /// Creates a scheduler on top of `raft`.
     #[must_use]
     pub fn new(raft: Arc<dyn RaftKv>, timestamps: Arc<dyn TimestampSource>) -> Self {
         let memory_locks = MemoryLocks::default();
@@ -150,97 +157,116 @@ impl Scheduler {
         Scheduler(inner)
     }
 
-    /// Gives it a way to the other stores; once.
+    /// Sets the RPC client for other stores.
+    ///
+    /// # Panics
+    ///
+    /// Panics if called twice.
     pub fn connect(&self, others: Arc<dyn OtherStores>) {
         assert!(self.0.other_stores.set(others).is_ok(), "connected twice");
     }
 
-    /// The way to the other stores, if there is one.
+    /// Returns the RPC client for other stores, if it is set.
     #[must_use]
     pub fn other_stores(&self) -> Option<&Arc<dyn OtherStores>> {
         self.0.other_stores.get()
     }
 
-    /// What stale reads rest on.
+    /// Returns the resolved timestamp state used by stale reads.
     #[must_use]
     pub fn resolved(&self) -> &ResolvedTs {
         &self.0.resolved
     }
 
-    /// A fresh timestamp.
+    /// Allocates a fresh timestamp.
+    ///
+    /// # Errors
+    ///
+    /// Fails if PD is unavailable.
     pub async fn timestamp(&self) -> pd_client::Result<Timestamp> {
         let ts = self.0.timestamps.timestamp().await?;
         self.0.pd_clock.note(ts);
         Ok(ts)
     }
 
-    /// Learns of a timestamp that was given to somebody else.
+    /// Updates the estimate of PD's clock from a timestamp allocated elsewhere.
     #[cfg(test)]
     pub fn note_timestamp(&self, ts: Timestamp) {
         self.0.pd_clock.note(ts);
     }
 
-    /// The same where a command cannot go on without one.
+    /// Allocates a timestamp that a command requires. A failure becomes a retryable region error.
     async fn needed_timestamp(&self) -> Result<Timestamp> {
         let failed = |e| errorpb::Error {
-            message: format!("the placement driver gives no timestamp: {e}"),
+            message: format!("failed to get a timestamp from the placement driver: {e}"),
             stale_command: Some(errorpb::StaleCommand {}),
             ..errorpb::Error::default()
         };
         Ok(self.timestamp().await.map_err(failed)?)
     }
 
-    /// Replication below.
+    /// Returns the replication layer.
     #[must_use]
     pub fn raft(&self) -> &Arc<dyn RaftKv> {
         &self.0.raft
     }
 
-    /// `max_ts` and in-flight locks.
+    /// Returns the concurrency manager, which tracks `max_ts` and in-flight locks.
     #[must_use]
     pub fn concurrency(&self) -> &ConcurrencyManager {
         &self.0.concurrency
     }
 
-    /// Newest versions in memory.
+    /// Returns the version caches.
     #[must_use]
     pub fn versions(&self) -> &VersionCaches {
         &self.0.versions
     }
 
-    /// Queues of waiting transactions.
+    /// Returns the lock wait queues.
     #[must_use]
     pub fn lock_wait(&self) -> &LockWait {
         &self.0.lock_wait
     }
 
-    /// Pessimistic locks in memory.
+    /// Returns the in-memory pessimistic locks.
     #[must_use]
     pub fn memory_locks(&self) -> &MemoryLocks {
         &self.0.memory_locks
     }
 
-    /// The GC safe point as far as this store knows.
+    /// Returns the latest GC safe point known to this store.
     #[must_use]
     pub fn safe_point(&self) -> Timestamp {
         Timestamp(self.0.safe_point.load(Ordering::SeqCst))
     }
 
-    /// Learns the GC safe point; it never goes back.
+    /// Raises the GC safe point. It never decreases.
     pub fn raise_safe_point(&self, safe_point: Timestamp) {
         self.0.safe_point.fetch_max(safe_point.0, Ordering::SeqCst);
     }
 
-    /// Refuses a read, or the first lock of a transaction, at a timestamp whose versions may be gone. A read calls it
-    /// after it has taken its snapshot: what the snapshot lacks was removed after the safe point was raised.
+    /// Validates the timestamp of a read or of a transaction's lock request against the GC safe point. A read
+    /// must call this after taking its snapshot, because versions are only removed after the safe point is
+    /// raised.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `BelowSafePoint` if the versions at `ts` may be gone.
     pub fn check_safe_point(&self, ts: Timestamp) -> Result<()> {
         let safe_point = self.safe_point();
         if ts >= safe_point { Ok(()) } else { Err(Error::BelowSafePoint { ts, safe_point }) }
     }
 
-    /// Notes that a client reads or asks at `ts`: later commits that this store times come after it.
+    /// Raises `max_ts` to a client's timestamp, so that commit timestamps derived later on this store are
+    /// larger.
     ///
-    /// A timestamp from the future is refused: those commits would be there too, where nobody sees them yet.
+    /// Future timestamps are rejected, because they would push commits into the future, where no reader sees
+    /// them yet.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `InvalidRequest` if `ts` is in the future, or with a region error if PD is unavailable.
     pub async fn observe_ts(&self, ts: Timestamp) -> Result<()> {
         if ts != Timestamp::MAX && ts > self.0.concurrency.max_ts() {
             if !self.0.pd_clock.has_reached(ts, UNCERTAINTY) {
@@ -254,7 +280,12 @@ impl Scheduler {
         Ok(())
     }
 
-    /// A snapshot of the leader, on the caller's thread while the lease holds; for reads see [`Scheduler::read_snapshot`].
+    /// Takes a leader snapshot, on the caller's thread if the lease is valid. Reads use `read_snapshot`
+    /// instead.
+    ///
+    /// # Errors
+    ///
+    /// Fails with a region error if this peer is not the leader or the request is stale.
     pub async fn snapshot(&self, ctx: &kvrpcpb::Context) -> Result<RegionSnapshot> {
         let leader_only;
         let ctx = if ctx.replica_read || ctx.stale_read {
@@ -269,7 +300,11 @@ impl Scheduler {
         }
     }
 
-    /// Takes the latches of `keys`, then a snapshot that sees all earlier writes to them.
+    /// Acquires the latches of `keys`, then takes a snapshot that includes all earlier writes to them.
+    ///
+    /// # Errors
+    ///
+    /// Fails with a region error if no leader snapshot can be taken or a key is outside the region.
     pub async fn start<'a>(
         &self,
         ctx: &kvrpcpb::Context,
@@ -290,15 +325,28 @@ impl Scheduler {
         Ok(Started { latches, view, snapshot, reader })
     }
 
-    /// A view without latches, for commands that look first and lock later.
+    /// Returns a reader without acquiring latches, for commands that scan first and latch later.
+    ///
+    /// # Errors
+    ///
+    /// Fails with a region error if no leader snapshot can be taken.
     pub async fn look(&self, ctx: &kvrpcpb::Context) -> Result<CommandReader> {
         let snapshot = self.snapshot(ctx).await?;
         let view = self.0.memory_locks.view(snapshot.region(), snapshot.term());
         Ok(CommandReader::new(MvccReader::new(snapshot), view))
     }
 
-    /// Makes the command's changes. They happen even when the caller goes away: latches and in-flight locks stay until
-    /// the write is applied.
+    /// Writes the command's changes.
+    ///
+    /// # Cancel safety
+    ///
+    /// The write completes even if the caller is cancelled. Latches and in-flight locks are held until it is
+    /// applied.
+    ///
+    /// # Errors
+    ///
+    /// Fails with a region error if the write is rejected or undetermined, or if existing shared locks cannot
+    /// be read.
     pub async fn finish(
         &self,
         ctx: &kvrpcpb::Context,
@@ -318,7 +366,7 @@ impl Scheduler {
                         added.push((key, start_ts));
                         continue;
                     }
-                    // What it had in memory would hide the stored one.
+                    // An older in-memory lock would hide the persisted one.
                     removed.push((key.clone(), start_ts));
                     if lock.shared {
                         shared.push(SharedChange { key, start_ts, lock: Some(lock) });
@@ -368,7 +416,8 @@ impl Scheduler {
         Ok(write.await?)
     }
 
-    /// Replicates the locks that only this leader's memory holds, and those of the next moments: another peer is about to lead.
+    /// Before a leader transfer, replicates the in-memory locks and makes new locks replicated for a short
+    /// time.
     async fn replicate_locks(&self, ctx: &kvrpcpb::Context) -> Result<()> {
         let snapshot = self.snapshot(ctx).await?;
         let locked = self.0.memory_locks.view(snapshot.region(), snapshot.term()).close();
@@ -384,7 +433,11 @@ impl Scheduler {
         Ok(())
     }
 
-    /// A command without extras: latches, snapshot, `act`, write.
+    /// Runs a simple command: acquires latches, takes a snapshot, calls `action` and writes its changes.
+    ///
+    /// # Errors
+    ///
+    /// Fails with the error of `action`, or with a region error.
     pub async fn run<R>(
         &self,
         ctx: &kvrpcpb::Context,
@@ -400,8 +453,12 @@ impl Scheduler {
         Ok(reply)
     }
 
-    /// Before a commit timestamp is derived from `max_ts`: makes sure that it is above every read that another leader
-    /// of these keys served. Call with a snapshot taken under this leadership.
+    /// Raises `max_ts` above every read that an earlier leader of these keys served. Must be called, with a
+    /// snapshot from the current term, before a commit timestamp is derived from `max_ts`.
+    ///
+    /// # Errors
+    ///
+    /// Fails with a region error if PD is unavailable.
     pub async fn sync_max_ts(&self, started: &Started) -> Result<()> {
         let region = started.snapshot.region();
         let version = region.region_epoch.as_ref().map_or(0, |e| e.version);

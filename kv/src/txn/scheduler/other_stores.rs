@@ -1,20 +1,29 @@
-//! What a store asks of others; over gRPC (`server/store_client.rs`), or in a test without.
+//! The RPCs that a store sends to other stores. Implemented over gRPC by `server::store_client`, and in
+//! process by tests.
 
 use async_trait::async_trait;
 use rutile_proto::ids::StoreId;
 use rutile_proto::kvrpcpb::{CheckLeaderRequest, CheckLeaderResponse, ReadIndexRequest, ReadIndexResponse};
 
-/// Calls of other stores of the cluster. Errors are for the log: the call may be made again.
+/// RPCs to the other stores of the cluster. Errors are only meant for logging; any call may be retried.
 #[async_trait]
 pub trait OtherStores: Send + Sync + 'static {
-    /// Asks a leader for a read index.
+    /// Requests a read index from a leader.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the store cannot be reached or the RPC fails.
     async fn read_index(
         &self,
         store_id: StoreId,
         request: ReadIndexRequest,
     ) -> Result<ReadIndexResponse, String>;
 
-    /// Asks for the leaders that a store knows, and tells it what may be read of their regions.
+    /// Asks a store to confirm the leaders of regions, and sends it their resolved timestamps.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the store cannot be reached or the RPC fails.
     async fn check_leader(
         &self,
         store_id: StoreId,

@@ -1,17 +1,17 @@
-//! What the placement driver's clock shows at least, told from the timestamps it gave to this store: so most timestamps of clients can
-//! be judged without asking it.
+//! A lower bound on PD's clock, derived from the timestamps that PD issued to this store. It lets most client
+//! timestamps be validated without a PD request.
 
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use rutile_proto::ids::Timestamp;
 
-/// A lower bound of the placement driver's clock.
+/// A lower bound on PD's clock.
 #[derive(Debug, Default)]
 pub struct PdClock(Mutex<Option<(u64, Instant)>>);
 
 impl PdClock {
-    /// Learns from a timestamp that was just given out.
+    /// Updates the bound from a freshly allocated timestamp.
     pub fn note(&self, ts: Timestamp) {
         let mut seen = self.0.lock();
         if seen.is_none_or(|(ms, at)| shown_ms(ms, at) <= ts.physical_ms()) {
@@ -19,7 +19,8 @@ impl PdClock {
         }
     }
 
-    /// Whether the clock shows `ts` already, or will within `tolerance`. `false` may only mean that too little is known.
+    /// Returns whether PD's clock has reached `ts` or will within `tolerance`. False may only mean that the
+    /// bound is too low.
     #[must_use]
     pub fn has_reached(&self, ts: Timestamp, tolerance: Duration) -> bool {
         let seen = *self.0.lock();

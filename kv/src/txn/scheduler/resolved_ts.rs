@@ -1,15 +1,18 @@
-//! Up to which timestamp nothing can change any more, region by region: what stale reads rest on.
+//! Resolved timestamp: for each region, the timestamp at or below which no further commit can appear. Stale
+//! reads depend on it.
 //!
-//! A round of a leader: take a timestamp T of the placement driver; raise `max_ts` to it; take the smallest bound of the writes in
-//! flight, then the applied index A, then the smallest bound of the locks that are there. Then the leadership is confirmed. Whatever
-//! commits at or below S, the smallest of these, is applied at A:
-//! - a lock applied by A bounds S below the commit timestamps it can get;
-//! - a transaction whose lock comes after A takes its commit timestamp from the placement driver after T, or from `max_ts`;
-//! - another leader, if there is one by now, began after T, and took a timestamp of its own before it timed commits.
+//! In each round, a leader takes a timestamp T from PD and raises `max_ts` to it. It then reads, in this
+//! order, the smallest bound of the in-flight writes, the applied index A, and the smallest bound of the
+//! persisted locks, and finally confirms its leadership. Let S be the minimum of T and these bounds. Every
+//! commit at or below S is applied at A, because:
 //!
-//! So (A, S) is a fact about the region's log, in this version of the region: every peer that has applied A serves reads at S
-//! without asking anybody. Leaders tell their followers with the request that also confirms leaderships without a lease; it does
-//! not go through raft, and so wakes no sleeping region.
+//! - a lock applied by A keeps S below any commit timestamp that it can get;
+//! - a transaction that locks after A takes its commit timestamp from PD after T, or from `max_ts`;
+//! - any newer leader started after T, and takes its own timestamp before it derives commit timestamps.
+//!
+//! (A, S) is therefore a property of the region's log at this epoch version: any peer that has applied A can
+//! serve reads at S locally. Leaders send it to followers with `CheckLeader`, which also confirms leadership
+//! without a lease. That RPC bypasses Raft, so it does not wake hibernating regions.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -32,19 +35,19 @@ use crate::mvcc::lock::{Lock, LockType};
 use crate::raftstore::{LockWatch, PeerState, RegionSnapshot};
 use crate::txn::error::{Error, Result};
 
-/// Facts about one region that are remembered: the newest ones may not be applied here yet.
+/// Number of read states retained per region, because the newest ones may not be applied locally yet.
 const FACTS_MAX: usize = 8;
-/// Regions whose locks are read in one round.
+/// Maximum number of regions whose locks are scanned in one round.
 const SCANS_MAX: usize = 1024;
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// No transaction commits at or below it through this lock.
+/// Returns a timestamp at or below which this lock cannot commit.
 fn bound(lock: &Lock) -> Timestamp {
     lock.start_ts.max(Timestamp(lock.min_commit_ts.0.saturating_sub(1)))
 }
 
-/// What a stored lock bounds; pessimistic locks bound nothing: their transactions take a timestamp after they have prewritten. Nor do
-/// shared locks, which no read sees committed.
+/// Returns the bound of a persisted lock. Pessimistic locks have none, because their transactions take a
+/// commit timestamp after prewrite. Neither do shared locks, whose commits no read observes.
 fn bound_of(stored: &[u8]) -> Option<Timestamp> {
     match Lock::parse_exclusive(stored) {
         Ok(None) => None,
@@ -56,16 +59,16 @@ fn bound_of(stored: &[u8]) -> Option<Timestamp> {
 
 #[derive(Default)]
 enum Known {
-    /// Nothing: the locks must be read.
+    /// The locks are unknown and must be scanned.
     #[default]
     Nothing,
-    /// What changed since the locks are being read, by key.
+    /// A scan is in progress; holds the changes since it began, by key.
     Changes(AHashMap<Box<[u8]>, Option<Timestamp>>),
-    /// Every lock's bound, by key.
+    /// Holds the bound of every lock, by key.
     All(AHashMap<Box<[u8]>, Timestamp>),
 }
 
-/// The locks of a region under one leadership and version.
+/// Tracks the locks of a region for one term and epoch version.
 struct Tracker {
     term: u64,
     version: u64,
@@ -98,7 +101,7 @@ impl LockWatch for Tracker {
 }
 
 impl Tracker {
-    /// The smallest bound; `None` when it is not known.
+    /// Returns the smallest bound, or `None` if the locks are unknown.
     fn smallest(&self) -> Option<Timestamp> {
         match &*self.known.lock() {
             Known::All(locks) => Some(locks.values().copied().min().unwrap_or(Timestamp::MAX)),
@@ -106,23 +109,24 @@ impl Tracker {
         }
     }
 
-    /// What was in a range is gone.
+    /// Removes the locks in a destroyed range.
     fn forget(&self, start: &[u8], end: &[u8]) {
         let mut known = self.known.lock();
         match &mut *known {
             Known::Nothing => {}
-            // Whether what is being read still has them is not known.
+            // The scan in progress may or may not include them.
             Known::Changes(_) => *known = Known::Nothing,
             Known::All(locks) => locks.retain(|key, _| !rutile_proto::key::in_range(key, start, end)),
         }
     }
 
-    /// From now on changes are kept, until [`Tracker::finish`].
+    /// Starts buffering changes until `finish_scan` is called.
     fn begin(&self) {
         *self.known.lock() = Known::Changes(AHashMap::new());
     }
 
-    /// Takes what was read; the last change of a key counts, be it in there or not.
+    /// Merges the scanned locks with the buffered changes. A key's last change wins, whether or not the scan
+    /// saw it.
     fn finish(&self, read: AHashMap<Box<[u8]>, Timestamp>) {
         let mut known = self.known.lock();
         let Known::Changes(changed) = &mut *known else { return };
@@ -137,7 +141,7 @@ impl Tracker {
     }
 }
 
-/// Every peer that has applied `applied_index`, of the region in `version`, serves reads at `ts`.
+/// Any peer that has applied `applied_index`, at epoch `version`, can serve reads at `ts`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Fact {
     version: u64,
@@ -145,7 +149,7 @@ struct Fact {
     ts: Timestamp,
 }
 
-/// What is known of the regions of a store.
+/// The resolved timestamp state of a store's regions.
 #[derive(Default)]
 pub struct ResolvedTs {
     trackers: Mutex<HashMap<RegionId, Arc<Tracker>>>,
@@ -165,7 +169,7 @@ impl ResolvedTs {
         }
     }
 
-    /// What a peer may serve. Zero: nothing.
+    /// Returns the largest timestamp at which a peer may serve stale reads, or zero if there is none.
     fn safe_ts(&self, state: &PeerState) -> Timestamp {
         let version = version_of(&state.region);
         let Some(facts) = self.facts.get(&state.region.id()) else { return Timestamp::ZERO };
@@ -173,7 +177,8 @@ impl ResolvedTs {
         facts.iter().rev().find(holds).map_or(Timestamp::ZERO, |fact| fact.ts)
     }
 
-    /// The locks in `[start, end)` (PD form, empty end = unbounded) went without anybody being told.
+    /// Removes the tracked locks in `[start, end)` (encoded keys; an empty end means unbounded), which were
+    /// deleted outside Raft.
     pub fn forget_locks(&self, start: &[u8], end: &[u8]) {
         self.trackers.lock().values().for_each(|tracker| tracker.forget(start, end));
     }
@@ -183,7 +188,7 @@ fn version_of(region: &metapb::Region) -> u64 {
     region.region_epoch.map_or(0, |epoch| epoch.version)
 }
 
-/// A region led here, in the middle of a round.
+/// A locally led region whose resolved timestamp awaits leadership confirmation.
 struct Candidate {
     state: PeerState,
     resolved: Timestamp,
@@ -202,7 +207,7 @@ impl Candidate {
         }
     }
 
-    /// Whether these stores and this one are enough to say that nobody else leads.
+    /// Returns whether this store and the `agreed` stores form a quorum, which rules out another leader.
     fn has_quorum(&self, store_id: StoreId, agreed: &[StoreId]) -> bool {
         let peers = &self.state.region.peers;
         let agrees = |peer: &metapb::Peer| peer.store_id() == store_id || agreed.contains(&peer.store_id());
@@ -220,7 +225,7 @@ impl Candidate {
 }
 
 impl Scheduler {
-    /// Runs rounds until told to stop.
+    /// Advances the resolved timestamps every `interval` until stopped.
     pub async fn advance_resolved_ts(self, interval: Duration, mut stop: watch::Receiver<bool>) {
         loop {
             tokio::select! {
@@ -234,12 +239,12 @@ impl Scheduler {
         }
     }
 
-    /// One round for all regions led here.
+    /// Runs one round for all locally led regions.
     pub async fn resolve_round(&self) {
         let ts = match self.timestamp().await {
             Ok(ts) => ts,
             Err(error) => {
-                tracing::debug!(%error, "no timestamp to resolve regions at");
+                tracing::debug!(%error, "failed to get a timestamp to advance resolved timestamps");
                 return;
             }
         };
@@ -263,7 +268,7 @@ impl Scheduler {
         }
     }
 
-    /// The regions led here with their bounds, and those whose locks must be read first.
+    /// Returns the locally led regions with their bounds, and those whose locks must be scanned first.
     #[allow(clippy::type_complexity)]
     fn candidates(&self, floor: Timestamp) -> (Vec<Candidate>, Vec<(Arc<metapb::Region>, Arc<Tracker>)>) {
         let (mut candidates, mut unread) = (Vec::new(), Vec::new());
@@ -277,7 +282,7 @@ impl Scheduler {
                 }
                 continue;
             }
-            // The applied index comes after the writes in flight and before the locks.
+            // The applied index must be read after the in-flight writes and before the locks.
             let Some(state) = self.raft().peer_state(region.id()) else { continue };
             if !state.is_leader || state.merging || state.applied_term != state.term {
                 continue;
@@ -305,7 +310,7 @@ impl Scheduler {
         (candidates, unread)
     }
 
-    /// Reads the locks of a region while changes are kept.
+    /// Scans the locks of a region while the tracker buffers concurrent changes.
     fn read_locks(&self, region: &metapb::Region, tracker: &Arc<Tracker>) {
         tracker.begin();
         if !self.raft().watch_locks(region.id(), Some(Arc::clone(tracker) as Arc<dyn LockWatch>)) {
@@ -337,7 +342,7 @@ impl Scheduler {
         }
     }
 
-    /// Those that nobody else leads, as of some moment in this call.
+    /// Returns the candidates whose leadership was confirmed at some point during this call.
     async fn confirm(&self, candidates: Vec<Candidate>) -> Vec<Candidate> {
         let store_id = self.raft().store_id();
         let still = |candidate: &Candidate, lease: bool| {
@@ -357,7 +362,8 @@ impl Scheduler {
         confirmed
     }
 
-    /// Tells the stores of all followers; answers which of them agree about the leader, by region.
+    /// Sends `CheckLeader` to the stores of all followers. Returns, for each region, the stores that
+    /// acknowledge the leader.
     async fn ask_followers(
         &self,
         candidates: &[Candidate],
@@ -385,7 +391,8 @@ impl Scheduler {
         agreed
     }
 
-    /// Takes what leaders tell, and answers which of them this store follows.
+    /// Records the read states that leaders send, and returns the regions whose leader this store
+    /// acknowledges.
     #[must_use]
     pub fn check_leader(&self, req: &CheckLeaderRequest) -> CheckLeaderResponse {
         let mut response = CheckLeaderResponse { ts: req.ts, ..CheckLeaderResponse::default() };
@@ -406,7 +413,12 @@ impl Scheduler {
         response
     }
 
-    /// What this peer has at `ts`, if nothing at or below it can change any more.
+    /// Returns a local snapshot for a stale read at `ts`.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `data_is_not_ready` if `ts` is above this peer's resolved timestamp, or with another region
+    /// error.
     pub fn stale_snapshot(&self, ctx: &Context, ts: Timestamp) -> Result<RegionSnapshot> {
         self.raft().check(ctx)?;
         let state = self.raft().peer_state(ctx.region_id());
@@ -427,7 +439,8 @@ impl Scheduler {
         Ok(self.raft().local_snapshot(ctx)?)
     }
 
-    /// The smallest timestamp that all regions of a range (PD form; empty: everything) may be read at here; 0 if one of them has none.
+    /// Returns the minimum resolved timestamp of the local regions in a range (encoded keys; empty means
+    /// all), or 0 if any of them has none.
     #[must_use]
     pub fn store_safe_ts(&self, req: &StoreSafeTsRequest) -> u64 {
         let range = req.key_range.clone().unwrap_or_default();
@@ -467,7 +480,7 @@ mod tests {
         tracker.on_changes(&mut changes(&[("a", Some(5))]));
         assert_eq!(tracker.smallest(), None);
         tracker.begin();
-        // `a` was read before it went, `b` was put and went, `c` came back with another lock.
+        // `a` was scanned and then removed, `b` was added and removed, and `c` was locked again.
         tracker.on_changes(&mut changes(&[
             ("a", None),
             ("b", Some(2)),
@@ -484,7 +497,7 @@ mod tests {
         assert_eq!(tracker.smallest(), Some(Timestamp::MAX));
         tracker.on_changes(&mut changes(&[("e", Some(50)), ("f", Some(60))]));
         tracker.forget(b"e", b"f");
-        assert_eq!(tracker.smallest(), Some(Timestamp(60)), "the others are known all the same");
+        assert_eq!(tracker.smallest(), Some(Timestamp(60)), "the other locks are still tracked");
         tracker.on_lost();
         assert_eq!(tracker.smallest(), None);
     }
@@ -495,7 +508,7 @@ mod tests {
         tracker.begin();
         tracker.on_lost();
         tracker.finish(read(&[("a", 1)]));
-        assert_eq!(tracker.smallest(), None, "what was read may be outdated");
+        assert_eq!(tracker.smallest(), None, "the scan may be outdated");
     }
 
     #[test]
@@ -522,7 +535,7 @@ mod tests {
         assert_eq!(known.safe_ts(&state(1, 19)), Timestamp(100));
         assert_eq!(known.safe_ts(&state(1, 20)), Timestamp(200));
         known.learn(RegionId(1), fact(1, 15, 150));
-        assert_eq!(known.safe_ts(&state(1, 20)), Timestamp(200), "it does not go back");
+        assert_eq!(known.safe_ts(&state(1, 20)), Timestamp(200), "the safe timestamp never decreases");
         assert_eq!(known.safe_ts(&state(2, 20)), Timestamp::ZERO, "split or merged since");
         known.learn(RegionId(1), fact(2, 30, 300));
         assert_eq!(known.safe_ts(&state(1, 99)), Timestamp::ZERO);

@@ -30,7 +30,7 @@ async fn one_phase_commits_above_every_read() {
     s.expect("a", 2_000_500, Some("1")).await;
     s.expect("a", u64::MAX, Some("2")).await;
     assert_eq!(s.kv.count(Cf::Lock), 0);
-    // The same request again, after its answer was lost.
+    // Retry the request, as if its response was lost.
     let again = s.prewrite(one_phase(2_000_100, vec![put("a", "2")])).await.unwrap();
     assert_eq!(again.one_pc_commit_ts, 2_000_501);
 }
@@ -41,7 +41,7 @@ async fn nobody_reads_in_the_future() {
     let ahead = Timestamp::compose(60_000, 0).0;
     assert!(!s.get("a", ahead).await.unwrap_err().abort.is_empty());
     let at = s.prewrite(one_phase(10, vec![put("a", "1")])).await.unwrap().one_pc_commit_ts;
-    assert!(at < ahead, "the commit is seen by those who begin now");
+    assert!(at < ahead, "the commit is visible to new transactions");
 }
 
 #[tokio::test]
@@ -63,7 +63,7 @@ async fn a_commit_that_others_made_is_not_repeated_elsewhere() {
         ..Default::default()
     };
     s.txns.resolve_lock(&resolve).await.unwrap();
-    // The client goes on in two phases.
+    // The client falls back to two-phase commit.
     let commit = |keys: &[&str]| CommitRequest {
         start_version: 10,
         commit_version: at + 5,
@@ -137,14 +137,14 @@ async fn a_limit_makes_it_fall_back_to_two_phases() {
 async fn a_rollback_on_a_commit_timestamp_is_kept() {
     let s = Script::new();
     let at = s.prewrite(async_commit(10, vec![put("a", "1")])).await.unwrap().min_commit_ts;
-    // Another transaction began exactly there and is rolled back for good on the same key.
+    // Another transaction started at exactly that timestamp and gets a protected rollback on the same key.
     let cleanup = CleanupRequest { key: b("a"), start_version: at, ..Default::default() };
     s.txns.cleanup(&cleanup).await.unwrap();
     s.commit(10, at, &["a"]).await.unwrap();
     s.expect("a", at, Some("1")).await;
     assert!(s.prewrite(prewrite_request(at, vec![put("a", "2")])).await.is_err());
     s.txns.cleanup(&cleanup).await.unwrap();
-    // And the other way round: the rollback comes after the commit.
+    // The reverse order: the rollback comes after the commit.
     let start = at + 10;
     let at = s.prewrite(async_commit(start, vec![put("b", "1")])).await.unwrap().min_commit_ts;
     s.commit(start, at, &["b"]).await.unwrap();
@@ -157,7 +157,7 @@ async fn a_rollback_on_a_commit_timestamp_is_kept() {
 async fn readers_wait_for_writes_in_flight() {
     let s = Script::new();
     let txns = s.txns.clone();
-    // Learn the leadership's timestamp first, so that the next prewrite goes straight to its write.
+    // Sync `max_ts` first, so that the next prewrite proceeds directly to its write.
     let first = s.prewrite(one_phase(10, vec![put("z", "1")])).await.unwrap().one_pc_commit_ts;
     let mut write = Box::pin(txns.prewrite(one_phase(first + 1, vec![put("a", "1")])));
     assert!((&mut write).now_or_never().is_none(), "the write is under way");
@@ -167,7 +167,7 @@ async fn readers_wait_for_writes_in_flight() {
         read.get(&GetRequest { key: b("a"), version: first + 100, ..Default::default() }).await
     });
     tokio::task::yield_now().await;
-    // The writer's client goes away; the write is finished nevertheless.
+    // The writer is cancelled, but the write still completes.
     drop(write);
     let found = tokio::time::timeout(Duration::from_secs(5), read).await.unwrap().unwrap().unwrap();
     assert_eq!(found.value, b("1"));

@@ -1,4 +1,4 @@
-//! Garbage collection changes nothing that can still be read.
+//! Tests that garbage collection does not affect reads at or above the safe point.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ const LONG: &str = "a value of more than two hundred and fifty-five bytes lies i
     else is asked of it than to be long, which is easy, but takes its time; so here it ends";
 
 impl Script {
-    /// Everything there is to remove, as a worker does it. Answers how many keys had garbage.
+    /// Removes all garbage, as the GC worker does. Returns the number of keys that had garbage.
     async fn collect_garbage(&self, safe_point: u64) -> usize {
         self.txns.raise_safe_point(Timestamp(safe_point));
         let ctx = Context::default();
@@ -158,8 +158,8 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
-    /// Whatever was written: every read at or above the safe point sees what it saw before, and at most one record of a
-    /// key stays at or below it.
+    /// For any history, reads at or above the safe point are unchanged, and at most one record per key
+    /// remains at or below it.
     #[test]
     fn reads_above_the_safe_point_never_change(steps in steps(), back in 0u64..60) {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();

@@ -1,4 +1,4 @@
-//! Reads from memory see what reads of the engine see, whatever happens in between.
+//! Tests that the version cache and the engine return the same results under any interleaving of writes.
 
 use std::sync::atomic::Ordering;
 
@@ -15,7 +15,7 @@ fn key(at: usize) -> String {
     format!("key {at:03}")
 }
 
-/// A transaction that has prewritten.
+/// A prewritten transaction.
 struct Open {
     start_ts: u64,
     keys: Vec<String>,
@@ -26,7 +26,7 @@ struct History {
     random: StdRng,
     ts: u64,
     open: Vec<Open>,
-    /// Transactions whose locks were not found.
+    /// Number of transactions whose commit or rollback failed.
     failed: usize,
 }
 
@@ -84,7 +84,8 @@ impl History {
         self.failed += usize::from(ended.is_err());
     }
 
-    /// The same read, from memory if that knows it, and from the engine.
+    /// Performs a random read both through the cache and directly from the engine, and returns whether the
+    /// results match.
     async fn agrees(&mut self) -> bool {
         let ts = match self.random.random_range(0..6) {
             0 => u64::MAX,
@@ -124,7 +125,7 @@ impl History {
         known == read
     }
 
-    /// How many of its reads differed, and how many keys were read from memory.
+    /// Returns the number of mismatches and the number of keys read from the cache.
     async fn run(mut self) -> (usize, u64) {
         let mut differ = 0;
         for step in 0..600 {
@@ -136,14 +137,14 @@ impl History {
                     *self.script.kv.fills.lock() = cache.filter(|_| self.random.random_bool(0.5));
                 }
                 3 if step % 10 == 0 => {
-                    // What changes between the snapshot and the end of a long read.
+                    // Write between the snapshot and the end of a slow fill.
                     if let Some(cache) = self.script.txns.versions().get(RegionId::UNSET)
                         && let Some(filling) = cache.fill(Vec::new())
                     {
                         let snapshot = self.script.kv.snapshot_now();
                         self.prewrite().await;
                         self.end_one().await;
-                        filling.read(&snapshot).expect("a piece");
+                        filling.read(&snapshot).expect("the fill succeeds");
                     }
                 }
                 _ => differ += usize::from(!self.agrees().await),

@@ -1,4 +1,4 @@
-//! Scripted transactions through the commands, over one region without replication.
+//! Scripted tests of the transactional commands on a single unreplicated region.
 
 mod async_commit;
 mod gc;
@@ -18,7 +18,7 @@ use rutile_proto::kvrpcpb::*;
 use super::scheduler::Scheduler;
 use super::test_kv::{TestKv, test_scheduler};
 
-/// Commands with short arguments.
+/// Test harness that wraps the commands with concise arguments.
 pub struct Script {
     pub txns: Scheduler,
     pub kv: Arc<TestKv>,
@@ -36,7 +36,7 @@ pub fn put(key: &str, value: &str) -> Mutation {
     mutation(Op::Put, key, value)
 }
 
-/// An optimistic prewrite with the first key as primary.
+/// Builds an optimistic prewrite with the first key as primary.
 pub fn prewrite_request(start_ts: u64, mutations: Vec<Mutation>) -> PrewriteRequest {
     PrewriteRequest {
         primary_lock: mutations[0].key.clone(),
@@ -63,7 +63,7 @@ pub fn lock_request(start_ts: u64, for_update_ts: u64, keys: &[&str]) -> Pessimi
 impl Script {
     pub fn new() -> Self {
         let (txns, kv) = test_scheduler();
-        // Scripts choose their timestamps: all below the first second were given out.
+        // Tests choose their own timestamps, so treat the whole first second as already allocated.
         txns.note_timestamp(Timestamp::compose(1000, 0));
         Script { txns, kv }
     }
@@ -101,7 +101,7 @@ impl Script {
         }
     }
 
-    /// Whether a read of the newest version at `ts` yields this.
+    /// Asserts that reading `key` at `ts` returns `value`.
     pub async fn expect(&self, key: &str, ts: u64, value: Option<&str>) {
         assert_eq!(self.get(key, ts).await.unwrap().as_deref(), value, "{key} at {ts}");
     }

@@ -1,4 +1,4 @@
-//! Random transactions against a simple model: every snapshot shows exactly what was committed before it.
+//! Model-based test with random transactions: every snapshot shows exactly what was committed before it.
 
 use std::collections::BTreeMap;
 
@@ -37,7 +37,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     prop::collection::vec(step, 1..30)
 }
 
-/// Long for odd numbers, so that some values leave their records.
+/// Returns a long value for odd numbers, so that some values are not inlined.
 fn value(n: u16) -> String {
     if n % 2 == 1 { format!("{n}-{}", "v".repeat(300)) } else { n.to_string() }
 }
@@ -99,7 +99,7 @@ async fn run(steps: Vec<Step>) {
     }
 }
 
-/// Reads of all kinds at `ts`, ignoring the locks left behind.
+/// Checks all kinds of reads at `ts`, bypassing abandoned locks.
 async fn check(s: &Script, model: &Model, ts: u64) {
     let left: Vec<u64> = s.locks(u64::MAX).await.iter().map(|l| l.lock_version).collect();
     let context = Some(Context { resolved_locks: left, ..Default::default() });

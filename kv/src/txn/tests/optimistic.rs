@@ -1,4 +1,4 @@
-//! Prewrite, commit and rollback of optimistic transactions, and reads around them.
+//! Tests of prewrite, commit and rollback in optimistic transactions, and of concurrent reads.
 
 use rutile_proto::kvrpcpb::write_conflict::Reason;
 use rutile_proto::kvrpcpb::*;
@@ -31,7 +31,7 @@ async fn locks_block_readers_above_their_start() {
     let locked = s.get("b", 30).await.unwrap_err().locked.unwrap();
     assert_eq!((locked.lock_version, &locked.primary_lock, &locked.key), (30, &b("a"), &b("b")));
     assert_eq!((locked.lock_ttl, locked.txn_size, locked.lock_type()), (10, 1, Op::Put));
-    // A latest read may ignore an undecided primary, not a secondary.
+    // A read of the latest version may ignore an uncommitted primary lock, but not a secondary.
     s.expect("a", u64::MAX, Some("1")).await;
     assert!(s.get("b", u64::MAX).await.is_err());
     let ctx = |resolved, committed| {
@@ -64,7 +64,7 @@ async fn prewrite_conflicts() {
     // All locked keys are reported.
     let all = s.txns.prewrite(prewrite_request(40, vec![put("a", "3"), put("b", "3")])).await.unwrap();
     assert_eq!(all.errors.len(), 2);
-    // The same prewrite again is fine.
+    // Prewrite is idempotent.
     s.prewrite(prewrite_request(30, vec![put("a", "2")])).await.unwrap();
 }
 
@@ -131,7 +131,7 @@ async fn rollbacks_keep_late_prewrites_out() {
         assert_eq!(e.conflict.unwrap().reason(), Reason::SelfRolledBack);
         assert!(s.commit(10, 20, &[key]).await.unwrap_err().txn_lock_not_found.is_some());
     }
-    // Unprotected rollbacks collapse, protected ones (of a primary) stay.
+    // Unprotected rollbacks are collapsed; protected ones (on a primary) remain.
     s.rollback(30, &["b"]).await.unwrap();
     s.rollback(40, &["a"]).await.unwrap();
     assert_eq!(s.kv.count(Cf::Write), 3);

@@ -1,4 +1,4 @@
-//! Pessimistic locks: acquiring, waiting, losing and prewriting them.
+//! Tests of acquiring, waiting for, losing and prewriting pessimistic locks.
 
 use rutile_proto::kvrpcpb::prewrite_request::PessimisticAction;
 use rutile_proto::kvrpcpb::write_conflict::Reason;
@@ -89,7 +89,7 @@ async fn all_keys_or_none() {
     s.lock(lock_request(11, 11, &["d"])).await.unwrap();
     let blocked = s.txns.pessimistic_lock(lock_request(20, 20, &["a", "b", "c", "d"])).await.unwrap().errors;
     let keys: Vec<_> = blocked.into_iter().map(|e| e.locked.unwrap().key).collect();
-    assert_eq!(keys, [b("b"), b("d")], "who does not wait hears of all");
+    assert_eq!(keys, [b("b"), b("d")], "a no-wait request reports all conflicting locks");
     s.unlock(11, 11, &["d"]).await;
     assert_eq!(s.locks(u64::MAX).await.len(), 1);
     s.unlock(10, 9, &["b"]).await;
@@ -165,7 +165,7 @@ async fn a_waiter_gets_the_lock_when_it_is_released() {
     s.unlock(10, 10, &["a"]).await;
     waiting.await.unwrap().unwrap();
     assert_eq!(s.locks(u64::MAX).await[0].lock_version, 20);
-    // After a commit with a newer timestamp the waiter has to come back.
+    // After a commit with a newer timestamp, the waiter gets a write conflict and must retry.
     let waiting = {
         let txns = s.txns.clone();
         let req = PessimisticLockRequest { wait_timeout: 500, ..lock_request(21, 21, &["a"]) };

@@ -1,4 +1,4 @@
-//! Shared locks: several transactions keep one key as it is.
+//! Tests of shared locks, with which several transactions keep one key unchanged.
 
 use rutile_proto::kvrpcpb::*;
 
@@ -9,7 +9,7 @@ use crate::engine::Cf;
 fn share(start_ts: u64, for_update_ts: u64, keys: &[&str]) -> PessimisticLockRequest {
     let mut req = lock_request(start_ts, for_update_ts, keys);
     req.mutations.iter_mut().for_each(|m| m.op = Op::SharedPessimisticLock as i32);
-    // The primary is another key, as where a row is written that refers to this one.
+    // The primary is another key, as when a child row references this parent row.
     req.primary_lock = b(&format!("row{start_ts}"));
     req
 }
@@ -25,7 +25,7 @@ fn waiting(
 }
 
 impl Script {
-    /// Commits a row that refers to `parent`, whose shared lock the transaction has.
+    /// Commits a row that references `parent`, on which the transaction holds a shared lock.
     async fn commit_child(&self, start_ts: u64, commit_ts: u64, parent: &str) {
         let row = format!("row{start_ts}");
         let mutations = vec![put(&row, "1"), mutation(Op::SharedLock, parent, "")];
@@ -56,7 +56,7 @@ async fn many_share_and_one_waits_for_all() {
     assert!(!exclusive.is_finished());
     s.unlock(11, 11, &["p"]).await;
     exclusive.await.unwrap().unwrap();
-    // And all who want to share wait for the one.
+    // Shared requests in turn wait for the exclusive holder.
     let others = [waiting(&s, share(30, 30, &["p"])), waiting(&s, share(31, 31, &["p"]))];
     until_waiting(&s, 2).await;
     s.unlock(20, 20, &["p"]).await;
@@ -86,11 +86,11 @@ async fn prewritten_ones_are_shared_as_well() {
     s.txns.resolve_lock(&resolve).await.unwrap();
     assert!(s.locks(u64::MAX).await.is_empty());
     assert_eq!(s.kv.count(Cf::Lock), 0);
-    // Who began before they committed must not change what they relied on.
+    // A writer that started before these commits gets a write conflict.
     let late = s.prewrite(prewrite_request(39, vec![put("p", "2")])).await.unwrap_err();
     assert_eq!(late.conflict.unwrap().conflict_commit_ts, 41);
     assert!(s.lock(lock_request(39, 39, &["p"])).await.unwrap_err().conflict.is_some());
-    // But that is nothing to those who want it unchanged too.
+    // Another shared lock does not.
     s.lock(share(39, 39, &["p"])).await.unwrap();
 }
 
@@ -115,7 +115,7 @@ async fn a_holder_makes_its_own_exclusive() {
     s.lock(share(10, 10, &["p"])).await.unwrap();
     assert!(s.lock(share(11, 11, &["p"])).await.is_err(), "it stays exclusive");
     s.unlock(10, 10, &["p"]).await;
-    // Two who want that wait for each other.
+    // Two concurrent upgrades deadlock.
     s.lock(share(20, 20, &["p"])).await.unwrap();
     s.lock(share(21, 21, &["p"])).await.unwrap();
     let first = waiting(&s, lock_request(20, 20, &["p"]));
@@ -218,5 +218,5 @@ async fn one_phase_needs_no_trace_of_them() {
     let first = s.prewrite(request(10, "r1")).await.unwrap().one_pc_commit_ts;
     let second = s.prewrite(request(11, "r2")).await.unwrap().one_pc_commit_ts;
     assert!(first > 0 && second > 0);
-    assert_eq!(s.prewrite(request(10, "r1")).await.unwrap().one_pc_commit_ts, first, "asked again");
+    assert_eq!(s.prewrite(request(10, "r1")).await.unwrap().one_pc_commit_ts, first, "a retry returns the same timestamp");
 }

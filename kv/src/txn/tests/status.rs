@@ -1,4 +1,5 @@
-//! What becomes of abandoned transactions: CheckTxnStatus, CheckSecondaryLocks, ResolveLock, TxnHeartBeat.
+//! Tests of resolving abandoned transactions: `CheckTxnStatus`, `CheckSecondaryLocks`, `ResolveLock` and
+//! `TxnHeartBeat`.
 
 use rutile_proto::kvrpcpb::*;
 

@@ -1,4 +1,4 @@
-//! Several stores in one process, joined by a network that a test can break.
+//! A test cluster of several stores in one process, connected by a network with fault injection.
 
 use std::time::{Duration, Instant};
 
@@ -23,37 +23,37 @@ struct Slot {
     _dir: tempfile::TempDir,
 }
 
-/// A cluster of stores 0, 1, 2, …
-pub struct Cluster {
+/// A cluster whose stores are addressed by index.
+pub struct TestCluster {
     pub pd: MemoryPd,
     pub net: Net,
     slots: Vec<Slot>,
 }
 
-/// Waits until something holds; panics with its name when it takes too long.
+/// Waits until a condition holds. Panics with its description on timeout.
 pub async fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
     let deadline = Instant::now() + TIMEOUT;
     while !holds() {
-        assert!(Instant::now() < deadline, "in vain waited until {what}");
+        assert!(Instant::now() < deadline, "timed out waiting until {what}");
         tokio::time::sleep(POLL).await;
     }
 }
 
-impl Cluster {
+impl TestCluster {
     /// Starts `n` stores; the first one has the only region, with one peer.
     pub async fn start(n: usize) -> Self {
         Self::start_with(n, |_| ()).await
     }
 
     pub async fn start_with(n: usize, configure: impl Fn(&mut Config)) -> Self {
-        let mut cluster = Cluster { pd: MemoryPd::new(7), net: Net::new(), slots: Vec::new() };
+        let mut cluster = TestCluster { pd: MemoryPd::new(7), net: Net::new(), slots: Vec::new() };
         for _ in 0..n {
             cluster.add_store(&configure).await;
         }
         cluster
     }
 
-    /// One more store.
+    /// Adds a store and returns its index.
     pub async fn add_store(&mut self, configure: impl Fn(&mut Config)) -> usize {
         let dir = tempfile::tempdir().unwrap();
         let mut config = super::config(dir.path());
@@ -71,24 +71,24 @@ impl Cluster {
     pub async fn restart(&mut self, i: usize) {
         let net = self.net.clone();
         let slot = &mut self.slots[i];
-        assert!(slot.store.is_none(), "store {i} runs");
+        assert!(slot.store.is_none(), "store {i} is already running");
         let store = TestStore::try_start_on(&slot.config, &self.pd, |id| net.transport(id)).await.unwrap();
         slot.id = store.store.store_id().get();
         slot.store = Some(store);
     }
 
-    /// Stops a store in order.
+    /// Shuts a store down cleanly.
     pub async fn stop(&mut self, i: usize) {
-        self.slots[i].store.take().expect("runs").close().await;
+        self.slots[i].store.take().expect("the store is running").close().await;
     }
 
-    /// Ends a store as if it were killed.
+    /// Stops a store as if it were killed.
     pub async fn crash(&mut self, i: usize) {
-        self.slots[i].store.take().expect("runs").crash().await;
+        self.slots[i].store.take().expect("the store is running").crash().await;
     }
 
     pub fn store(&self, i: usize) -> &TestStore {
-        self.slots[i].store.as_ref().expect("runs")
+        self.slots[i].store.as_ref().expect("the store is running")
     }
 
     pub fn id(&self, i: usize) -> u64 {
@@ -99,7 +99,7 @@ impl Cluster {
         (0..self.slots.len()).filter(|i| self.slots[*i].store.is_some()).collect()
     }
 
-    /// The store that leads the region of a key in the newest term, and the region as it knows it.
+    /// Returns the store that leads a key's region in the newest term, and its view of the region.
     pub fn leader(&self, key: &[u8]) -> Option<(usize, metapb::Region)> {
         let leads = |i: usize| {
             let store = &self.store(i).store;
@@ -116,13 +116,13 @@ impl Cluster {
         self.leader(key).expect("just seen")
     }
 
-    /// This store's peer of the region of a key, as it knows it.
+    /// Returns store `i`'s peer of a key's region, according to that store.
     pub fn peer(&self, i: usize, key: &[u8]) -> Option<metapb::Peer> {
         let region = self.store(i).store.region_of_key(key)?;
         region.peers.iter().find(|p| p.store_id == self.id(i)).copied()
     }
 
-    /// Proposes a change of members at the leader until it is applied.
+    /// Retries a membership change on the leader until it is applied.
     pub async fn change(&self, key: &[u8], changes: &[(ConfChangeType, metapb::Peer)]) -> metapb::Region {
         let deadline = Instant::now() + TIMEOUT;
         loop {
@@ -136,7 +136,7 @@ impl Cluster {
         }
     }
 
-    /// A new peer on a store: a learner first, then a voter.
+    /// Adds a peer on store `i`, first as a learner and then as a voter.
     pub async fn add_peer(&self, key: &[u8], i: usize) -> metapb::Peer {
         let peer = self.new_peer(i).await;
         self.change(key, &[(ConfChangeType::AddLearnerNode, peer)]).await;
@@ -150,7 +150,7 @@ impl Cluster {
         metapb::Peer { id, store_id: self.id(i), ..Default::default() }
     }
 
-    /// Peers on all stores for the region of a key, up to date.
+    /// Adds a peer of a key's region on every store and waits until all have caught up.
     pub async fn replicate(&self, key: &[u8]) {
         for i in 0..self.slots.len() {
             if self.peer(i, key).is_none() {
@@ -169,7 +169,7 @@ impl Cluster {
         self.change(key, &[(ConfChangeType::RemoveNode, peer)]).await;
     }
 
-    /// Hands the leadership of a key's region to a store.
+    /// Transfers the leadership of a key's region to a store.
     pub async fn transfer(&self, key: &[u8], to: usize) {
         let deadline = Instant::now() + TIMEOUT;
         loop {
@@ -186,7 +186,7 @@ impl Cluster {
         }
     }
 
-    /// One attempt to write at a store.
+    /// Makes one write attempt on store `i`.
     pub async fn try_put(&self, i: usize, key: &[u8], value: &[u8]) -> Result<(), errorpb::Error> {
         let store = &self.store(i).store;
         let put = Modify::Put(Cf::Default, Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
@@ -194,7 +194,7 @@ impl Cluster {
         store.write(&store.context_of(&region), WriteData::new(vec![put])).await
     }
 
-    /// One attempt to read at a store; `replica`: also from a follower.
+    /// Makes one read attempt on store `i`. With `replica`, a follower may serve it.
     pub async fn try_get(
         &self,
         i: usize,
@@ -211,7 +211,7 @@ impl Cluster {
         Ok(snapshot.get(Cf::Default, key).unwrap())
     }
 
-    /// Writes at whoever leads, as often as it takes.
+    /// Writes through the current leader, retrying until it succeeds.
     pub async fn put(&self, key: &[u8], value: &[u8]) {
         let deadline = Instant::now() + TIMEOUT;
         loop {
@@ -221,12 +221,12 @@ impl Cluster {
                     return;
                 }
             }
-            assert!(Instant::now() < deadline, "no store takes a write of {key:?}");
+            assert!(Instant::now() < deadline, "no store accepted a write of {key:?}");
             tokio::time::sleep(POLL).await;
         }
     }
 
-    /// Reads at whoever leads.
+    /// Reads from the current leader, retrying until it succeeds.
     pub async fn get(&self, key: &[u8]) -> Option<Bytes> {
         let deadline = Instant::now() + TIMEOUT;
         loop {
@@ -241,7 +241,7 @@ impl Cluster {
         }
     }
 
-    /// What a store's engine holds, whatever raft says.
+    /// Reads directly from a store's engine, bypassing Raft.
     pub fn local(&self, i: usize, key: &[u8]) -> Option<Bytes> {
         self.store(i).engine.get(Cf::Default, &rutile_proto::key::data_key(key)).unwrap()
     }
@@ -251,7 +251,7 @@ impl Cluster {
         wait_until(&what, || self.local(i, key).as_deref() == value).await;
     }
 
-    /// Stops all stores in order.
+    /// Shuts all stores down cleanly.
     pub async fn shutdown(mut self) {
         for i in self.running() {
             self.stop(i).await;

@@ -1,4 +1,4 @@
-//! A placement driver in memory, and a store over a directory, for tests.
+//! Test support: an in-memory PD and a store on a temporary directory.
 
 pub mod cluster;
 pub mod net;
@@ -24,7 +24,7 @@ use rutile_proto::ids::{ClusterId, RegionId, StoreId, Timestamp};
 use rutile_proto::{kvrpcpb, metapb, pdpb};
 use tokio::sync::mpsc;
 
-/// A placement driver in memory. Cheap to clone.
+/// An in-memory PD. Cheap to clone.
 #[derive(Clone)]
 pub struct MemoryPd(Arc<State>);
 
@@ -57,19 +57,20 @@ impl MemoryPd {
         }))
     }
 
-    /// Sends an operator's step to all stores; the region's leader acts if the region is as it was heard of last.
+    /// Sends an operator step to all stores. The region's leader executes it if the epoch matches the last
+    /// heartbeat.
     pub fn order(&self, mut step: pdpb::RegionHeartbeatResponse) {
         let known = self.regions.lock().iter().find(|r| r.id == step.region_id).cloned();
         step.region_epoch = known.and_then(|r| r.region_epoch);
         self.answers.lock().retain(|answers| answers.send(step.clone()).is_ok());
     }
 
-    /// Where a store listens.
+    /// Returns the address of a store.
     pub fn address_of(&self, store_id: u64) -> String {
         self.stores.lock()[&store_id].address.clone()
     }
 
-    /// Heartbeats are of no interest.
+    /// Discards all further heartbeats.
     pub fn forget_heartbeats(&self) {
         self.forget.store(true, Ordering::SeqCst);
     }
@@ -204,14 +205,15 @@ pub fn run_in_own_process<F: Future<Output = ()>>(test: F) {
     assert!(stdout.contains(" 1 passed;"), "no test is named {name}");
 }
 
-/// A configuration with small bounds for a directory.
+/// Returns a test configuration for a data directory.
 pub fn config(dir: &Path) -> Config {
     let mut config = Config { data_dir: dir.to_owned(), ..Default::default() };
     config.raft.split_at_bootstrap = false;
     config
 }
 
-/// Also one that a restart applies again. A region that it has just made is about to elect its leader.
+/// Returns whether an error may be caused by a split in progress, including one replayed after a restart. A
+/// new region has no leader for a moment.
 fn is_split_under_way(e: &rutile_proto::errorpb::Error) -> bool {
     e.epoch_not_match.is_some()
         || e.key_not_in_region.is_some()
@@ -227,17 +229,17 @@ pub struct TestStore {
 }
 
 impl TestStore {
-    /// Opens the directory and starts.
+    /// Opens the data directory and starts the store.
     pub async fn start(config: &Config, pd: &MemoryPd) -> Self {
         Self::try_start(config, pd).await.unwrap()
     }
 
-    /// As [`TestStore::start`], with what went wrong as text.
+    /// Like [`TestStore::start`], but returns the error message on failure.
     pub async fn try_start(config: &Config, pd: &MemoryPd) -> std::result::Result<Self, String> {
         Self::try_start_on(config, pd, |_| Arc::new(NoTransport)).await
     }
 
-    /// As [`TestStore::try_start`], with the transport of the store with this id.
+    /// Like [`TestStore::try_start`], with a transport built from the store's ID.
     pub async fn try_start_on(
         config: &Config,
         pd: &MemoryPd,
@@ -263,7 +265,7 @@ impl TestStore {
         Ok(Self { store, engine, log })
     }
 
-    /// Stops in order: everything flushed, the log marked as complete.
+    /// Shuts down cleanly: flushes the engine and marks the log as complete.
     pub async fn close(self) {
         self.store.stop().await;
         self.engine.flush().unwrap();
@@ -272,7 +274,7 @@ impl TestStore {
         log.close().unwrap();
     }
 
-    /// Ends as a killed process would: what only memory held is gone.
+    /// Stops as a killed process would, losing all unflushed data.
     pub async fn crash(self) {
         self.store.stop().await;
         let TestStore { store, engine, log } = self;
@@ -285,7 +287,7 @@ impl TestStore {
         self.store.context_of(&self.store.region_of_key(key).expect("every key has a region"))
     }
 
-    /// Writes through the region of the key, following splits.
+    /// Writes to the key's region, retrying during splits.
     pub async fn put(&self, key: &[u8], value: &[u8]) {
         for _ in 0..2000 {
             let put = Modify::Put(Cf::Default, Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
@@ -297,7 +299,7 @@ impl TestStore {
                 Err(e) => panic!("write failed: {e:?}"),
             }
         }
-        panic!("no region takes the write");
+        panic!("no region accepted the write");
     }
 
     pub async fn get(&self, key: &[u8]) -> Option<Bytes> {
@@ -310,7 +312,7 @@ impl TestStore {
                 Err(e) => panic!("read failed: {e:?}"),
             }
         }
-        panic!("no region answers the read");
+        panic!("no region served the read");
     }
 
     pub async fn split(&self, keys: &[&[u8]]) -> Vec<metapb::Region> {

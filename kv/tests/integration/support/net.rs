@@ -1,4 +1,5 @@
-//! The network between the stores of a test: every message passes the filters, which drop, delay, repeat or reorder it.
+//! The in-process network between test stores. Every message passes through filters that can drop, delay,
+//! duplicate or reorder it.
 
 use std::collections::{BTreeMap, BinaryHeap};
 use std::sync::Arc;
@@ -11,17 +12,17 @@ use rutile_kv::raftstore::{RaftRouter, SnapshotSource, Transport};
 use rutile_proto::ids::{RegionId, StoreId};
 use rutile_proto::raft_serverpb::RaftMessage;
 
-/// What happens to a message.
+/// A filter's decision for a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fate {
+pub enum FilterAction {
     Pass,
     Drop,
-    Twice,
-    /// Arrives later, perhaps behind messages that were sent after it.
-    After(Duration),
+    Duplicate,
+    /// Deliver later, possibly after messages that were sent afterwards.
+    Delay(Duration),
 }
 
-type Filter = Arc<dyn Fn(&RaftMessage) -> Fate + Send + Sync>;
+type Filter = Arc<dyn Fn(&RaftMessage) -> FilterAction + Send + Sync>;
 
 #[derive(Default)]
 struct State {
@@ -32,7 +33,7 @@ struct State {
     snapshots: AtomicU64,
 }
 
-/// The network. Cheap to clone.
+/// The test network. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct Net(Arc<State>);
 
@@ -59,12 +60,12 @@ impl Ord for Late {
     }
 }
 
-/// The stores between which a message travels.
-pub fn ends(message: &RaftMessage) -> (u64, u64) {
+/// Returns the source and destination store IDs of a message.
+pub fn endpoints(message: &RaftMessage) -> (u64, u64) {
     (message.from_peer.map_or(0, |p| p.store_id), message.to_peer.map_or(0, |p| p.store_id))
 }
 
-/// The kind of a raft message.
+/// Returns the type of a Raft message.
 pub fn kind(message: &RaftMessage) -> MessageType {
     let raft: Message = protobuf::Message::parse_from_bytes(&message.message).unwrap_or_default();
     raft.get_msg_type()
@@ -83,37 +84,37 @@ impl Net {
     }
 
     /// Adds a message filter. The name only labels it.
-    pub fn filter(&self, name: &'static str, filter: impl Fn(&RaftMessage) -> Fate + Send + Sync + 'static) {
+    pub fn filter(&self, name: &'static str, filter: impl Fn(&RaftMessage) -> FilterAction + Send + Sync + 'static) {
         self.0.filters.lock().push((name, Arc::new(filter)));
     }
 
-    /// Nothing goes in or out of the stores.
+    /// Partitions the given stores from all others.
     pub fn isolate(&self, stores: &[u64]) {
         let stores = stores.to_vec();
         self.filter("isolate", move |m| {
-            let (from, to) = ends(m);
-            if stores.contains(&from) == stores.contains(&to) { Fate::Pass } else { Fate::Drop }
+            let (from, to) = endpoints(m);
+            if stores.contains(&from) == stores.contains(&to) { FilterAction::Pass } else { FilterAction::Drop }
         });
     }
 
-    /// Ends all partitions and other faults.
+    /// Heals all partitions and other faults.
     pub fn heal(&self) {
         self.0.filters.lock().clear();
     }
 
-    /// Snapshots that have arrived.
+    /// Returns the number of snapshots delivered.
     pub fn snapshots(&self) -> u64 {
         self.0.snapshots.load(Ordering::SeqCst)
     }
 
-    /// The transport of a store.
+    /// Returns the transport for a store.
     pub fn transport(&self, store_id: u64) -> Arc<dyn Transport> {
         Arc::new(NetTransport { store_id, net: self.clone() })
     }
 
-    fn fate(&self, message: &RaftMessage) -> Vec<Fate> {
+    fn fate(&self, message: &RaftMessage) -> Vec<FilterAction> {
         let filters: Vec<Filter> = self.0.filters.lock().iter().map(|(_, f)| Arc::clone(f)).collect();
-        filters.iter().map(|f| f(message)).filter(|fate| *fate != Fate::Pass).collect()
+        filters.iter().map(|f| f(message)).filter(|fate| *fate != FilterAction::Pass).collect()
     }
 
     fn router(&self, store_id: u64) -> Option<RaftRouter> {
@@ -121,14 +122,14 @@ impl Net {
     }
 
     fn deliver(&self, message: RaftMessage) {
-        match self.router(ends(&message).1) {
+        match self.router(endpoints(&message).1) {
             Some(router) => router.step(message),
             None => self.lost(&message),
         }
     }
 
     fn lost(&self, message: &RaftMessage) {
-        if let (Some(router), Some(to)) = (self.router(ends(message).0), message.to_peer) {
+        if let (Some(router), Some(to)) = (self.router(endpoints(message).0), message.to_peer) {
             router.unreachable(message.region_id(), to.id());
         }
     }
@@ -136,12 +137,12 @@ impl Net {
     fn send(&self, message: RaftMessage) {
         static NUMBER: AtomicU64 = AtomicU64::new(0);
         let fates = self.fate(&message);
-        if fates.contains(&Fate::Drop) {
+        if fates.contains(&FilterAction::Drop) {
             self.lost(&message);
             return;
         }
-        let delay = fates.iter().find_map(|f| if let Fate::After(d) = f { Some(*d) } else { None });
-        if fates.contains(&Fate::Twice) {
+        let delay = fates.iter().find_map(|f| if let FilterAction::Delay(d) = f { Some(*d) } else { None });
+        if fates.contains(&FilterAction::Duplicate) {
             self.deliver(message.clone());
         }
         match delay {
@@ -189,7 +190,7 @@ impl Transport for NetTransport {
         let net = self.net.clone();
         let Some(own) = net.router(self.store_id) else { return };
         let (region_id, to) = (message.region_id, message.to_peer.unwrap_or_default());
-        let dropped = net.fate(&message).contains(&Fate::Drop);
+        let dropped = net.fate(&message).contains(&FilterAction::Drop);
         std::thread::spawn(move || {
             let target = net.router(to.store_id).filter(|_| !dropped);
             let chunks = source.chunks().map(|chunk| chunk.expect("the engine can be read"));
@@ -205,7 +206,7 @@ impl Transport for NetTransport {
             routers.remove(&self.store_id);
             routers.values().cloned().collect()
         };
-        // As a broken connection would tell.
+        // Notify the other stores, as a broken connection would.
         others.iter().for_each(|other| other.store_unreachable(StoreId(self.store_id)));
     }
 }

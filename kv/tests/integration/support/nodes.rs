@@ -1,4 +1,4 @@
-//! Stores as nodes with ports, and short ways to ask them for something.
+//! A test cluster of full store nodes that serve gRPC, with helpers for common requests.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -21,14 +21,14 @@ use super::cluster::wait_until;
 const TIMEOUT: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(10);
 
-/// Nodes 0, 1, 2, … and their placement driver.
-pub struct Nodes {
+/// Store nodes, addressed by index, and their PD.
+pub struct TestNodes {
     pub pd: MemoryPd,
     pub nodes: Vec<Node>,
     _dirs: Vec<tempfile::TempDir>,
 }
 
-/// A store that serves gRPC on a free port.
+/// Starts a store that serves gRPC on a free port.
 pub async fn start_node(dir: &Path, pd: &MemoryPd, configure: impl Fn(&mut Config)) -> Node {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let mut config = super::config(dir);
@@ -49,7 +49,7 @@ pub fn put(key: &str, value: &str) -> Mutation {
     }
 }
 
-impl Nodes {
+impl TestNodes {
     /// Starts `n` nodes with peers of the first region on all of them.
     pub async fn start(n: usize, configure: impl Fn(&mut Config)) -> Self {
         let pd = MemoryPd::new(7);
@@ -58,7 +58,7 @@ impl Nodes {
         for dir in &dirs {
             nodes.push(start_node(dir.path(), &pd, &configure).await);
         }
-        let all = Nodes { pd, nodes, _dirs: dirs };
+        let all = TestNodes { pd, nodes, _dirs: dirs };
         let region = all.nodes[0].raft().region_of_key(b"").unwrap();
         for node in &all.nodes[1..] {
             let id = all.pd.alloc_ids(1).await.unwrap();
@@ -75,7 +75,7 @@ impl Nodes {
         all
     }
 
-    /// The node that leads the region of a key, with what a request to it carries.
+    /// Returns the node that leads a key's region, and a request context for it.
     pub fn leader(&self, key: &str) -> Option<(usize, Context)> {
         let pd_key = txn_pd_key(key.as_bytes());
         (0..self.nodes.len()).find_map(|i| {
@@ -91,13 +91,13 @@ impl Nodes {
         self.leader(key).unwrap()
     }
 
-    /// What a request to this node's peer carries.
+    /// Returns a request context for node `i`'s peer of a key's region.
     pub fn context(&self, i: usize, key: &str) -> Context {
         let raft = self.nodes[i].raft();
         raft.context_of(&raft.region_of_key(&txn_pd_key(key.as_bytes())).unwrap())
     }
 
-    /// Cuts a region, and waits until all nodes have the piece that begins there.
+    /// Splits a region at `key` and waits until all nodes have applied the split.
     pub async fn split(&self, key: &str) {
         let cut = txn_pd_key(key.as_bytes());
         let deadline = Instant::now() + TIMEOUT;
@@ -115,7 +115,7 @@ impl Nodes {
         }
     }
 
-    /// Hands the leadership of a key's region to a node.
+    /// Transfers the leadership of a key's region to a node.
     pub async fn lead(&self, key: &str, to: usize) {
         let deadline = Instant::now() + TIMEOUT;
         loop {
@@ -136,7 +136,7 @@ impl Nodes {
         self.pd.timestamp().await.unwrap()
     }
 
-    /// Prewrites at the leader, as often as it takes until a region answers.
+    /// Prewrites on the leader, retrying on region errors.
     pub async fn prewrite(&self, key: &str, adjust: impl Fn(&mut PrewriteRequest)) -> PrewriteResponse {
         let deadline = Instant::now() + TIMEOUT;
         loop {
@@ -159,7 +159,7 @@ impl Nodes {
         }
     }
 
-    /// A transaction of one key in one phase. Returns its commit timestamp.
+    /// Commits a single-key transaction with 1PC and returns its commit timestamp.
     pub async fn write(&self, key: &str, value: &str, start_ts: Timestamp) -> Timestamp {
         let one_phase = |request: &mut PrewriteRequest| {
             (request.start_version, request.try_one_pc) = (start_ts.0, true);
@@ -170,7 +170,7 @@ impl Nodes {
         Timestamp(answer.one_pc_commit_ts)
     }
 
-    /// One read at a node; `adjust` says what kind of.
+    /// Reads once from node `i`. `adjust` modifies the context to select the kind of read.
     pub async fn get(
         &self,
         i: usize,
@@ -196,13 +196,13 @@ impl Nodes {
     }
 }
 
-/// The value of an answer without errors.
+/// Returns the value of a response, asserting that it has no error.
 pub fn value(answer: &GetResponse) -> Option<Bytes> {
     assert!(answer.region_error.is_none() && answer.error.is_none(), "{answer:?}");
     (!answer.not_found).then(|| answer.value.clone())
 }
 
-/// What a pessimistic lock request carries.
+/// Builds a pessimistic lock request.
 pub fn lock_request(ctx: &Context, key: &str, start_ts: Timestamp) -> kvrpcpb::PessimisticLockRequest {
     PessimisticLockRequest {
         context: Some(ctx.clone()),

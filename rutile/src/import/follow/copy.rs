@@ -1,4 +1,4 @@
-//! All rows of a snapshot: copied, or compared.
+//! Copies all rows of a source snapshot, or compares them with the target by checksum.
 
 use futures::future::try_join_all;
 use mysql_async::prelude::Queryable;
@@ -24,7 +24,12 @@ async fn definition(source: &mut Conn, what: String) -> Result<String> {
 }
 
 impl Move {
-    /// Definitions and rows. `again`: what is there is of an earlier try, whose snapshot is gone.
+    /// Copies definitions and rows, and returns the snapshot's position. `is_retry` means that existing
+    /// tables are from an earlier attempt whose snapshot is gone.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a table already exists on the target, or a statement fails on either side.
     pub async fn copy(&self, target: &mut Conn, again: bool) -> Result<Position> {
         let Snapshot { mut conns, position } = self.source.snapshot(self.jobs).await?;
         let (tables, views) =
@@ -33,7 +38,7 @@ impl Move {
         for (name, _) in tables.iter().chain(&views).filter(|_| !again) {
             if Table::describe(target, name).await.is_ok() {
                 return Err(Error::Import(format!(
-                    "table {name} is here already: drop it, or follow other databases"
+                    "table {name} already exists: drop it, or follow other databases"
                 )));
             }
         }
@@ -67,7 +72,7 @@ impl Move {
         Ok(position)
     }
 
-    /// Round by round: views may need one another.
+    /// Creates tables or views in repeated passes, because views may depend on each other.
     async fn create(
         &self,
         source: &mut Conn,
@@ -105,7 +110,7 @@ impl Move {
                 .query(format!("SELECT {kind}_schema, {kind}_name FROM information_schema.{kind}s"))
                 .await?;
             for (database, name) in found.iter().filter(|(database, _)| self.source.follows(database)) {
-                self.progress.say(&format!("warning: {kind} {database}.{name} does not come along"));
+                self.progress.say(&format!("warning: {kind} {database}.{name} is not migrated"));
             }
         }
         Ok(())
@@ -133,7 +138,11 @@ impl Move {
         Ok(())
     }
 
-    /// Both connections see their side as of the same position.
+    /// Compares the checksums of all tables. Both connections must have snapshots at the same position.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the checksums differ or a query fails.
     pub async fn compare(&self, mut source: Conn, mut target: Conn) -> Result<()> {
         let (tables, mut rows, mut differing) =
             (self.source.tables(&mut source, false).await?, 0, Vec::new());
@@ -143,7 +152,7 @@ impl Move {
                 tokio::try_join!(checksum(&mut source, &select), checksum(&mut target, &select))?;
             rows += there.0;
             differing
-                .extend((there != here).then(|| format!("{name} ({} rows there, {} here)", there.0, here.0)));
+                .extend((there != here).then(|| format!("{name} ({} rows in the source, {} in the target)", there.0, here.0)));
         }
         if !differing.is_empty() {
             return Err(Error::Import(format!("checksums DIFFER: {}", differing.join(", "))));
@@ -175,7 +184,7 @@ fn append_line(row: Row, forms: &[Form], line: &mut Vec<u8>) {
     line.push(b'\n');
 }
 
-/// The number of rows, and a sum of them that their order does not change.
+/// Returns the row count and an order-independent checksum of the rows.
 async fn checksum(conn: &mut Conn, select: &str) -> Result<(u64, u64)> {
     let add = |(count, sum): (u64, u64), row: Row| {
         let mut digest = crc64fast::Digest::new();

@@ -1,7 +1,9 @@
-//! `rutile import --follow`: a consistent copy of a running MySQL or MariaDB, then its binlog until people switch over.
+//! `rutile import --follow`: takes a consistent copy of a running MySQL or MariaDB server, and then
+//! replicates its binlog until cutover.
 //!
-//! Checksums are compared without stopping anybody: the source is held still at some position, the binlog is followed exactly to there, and the
-//! target is held still as well. That happens when it has caught up, and at the end.
+//! Checksums are compared without stopping writes: a snapshot of the source is taken at some position, the
+//! binlog is applied exactly up to it, and a snapshot of the target is taken. This happens when replication
+//! first catches up, and again at the end.
 
 mod copy;
 mod position;
@@ -27,12 +29,12 @@ use crate::remote::Server;
 use crate::signals::StopSignals;
 
 const LOOK: Duration = Duration::from_secs(1);
-/// A file that takes the messages gets a line after so many looks.
+/// When stderr is redirected, a status line is printed once per this many status intervals.
 const LOOKS_PER_LINE: u64 = 10;
-/// Lost connections are tried again for so long.
+/// Time for which lost connections are retried.
 const PATIENCE: Duration = Duration::from_secs(600);
 
-/// From where to where.
+/// A migration from a source server to a target cluster.
 struct Move {
     source: Source,
     target: Server,
@@ -41,6 +43,10 @@ struct Move {
 }
 
 /// Runs the command.
+///
+/// # Errors
+///
+/// Fails if the source cannot be replicated, a connection stays down or the checksums differ.
 pub async fn run(url: &str, args: &ImportArgs) -> Result<()> {
     let this = Move {
         source: Source::open(url).await?,
@@ -59,17 +65,17 @@ pub async fn run(url: &str, args: &ImportArgs) -> Result<()> {
     }
     target.disconnect().await?;
     let (mut signals, mut connected) = (StopSignals::install()?, Instant::now());
-    this.progress.say("following; to switch over, stop what writes to the source and press Ctrl-C");
+    this.progress.say("following; to cut over, stop all writes to the source and press Ctrl-C");
     loop {
         match this.follow(&mut signals, &mut connected).await {
             Ok(replay) => {
                 return tokio::select! {
                     ended = this.end(replay) => ended,
-                    () = signals.wait() => Err(Error::Import("interrupted; the same command goes on".to_owned())),
+                    () = signals.wait() => Err(Error::Import("interrupted; rerun the command to resume".to_owned())),
                 };
             }
             Err(Error::Connection(why)) if connected.elapsed() < PATIENCE => {
-                this.progress.say(&format!("trying again: {why}"));
+                this.progress.say(&format!("retrying: {why}"));
                 if tokio::time::timeout(LOOK * 2, signals.wait()).await.is_ok() {
                     return Err(Error::Connection(why));
                 }
@@ -86,7 +92,7 @@ impl Move {
         Ok(conn)
     }
 
-    /// Until a signal comes.
+    /// Replicates until a stop signal arrives.
     async fn follow(&self, signals: &mut StopSignals, connected: &mut Instant) -> Result<Replay<'_>> {
         let (mut source, mut target) = (self.source.server.connect("").await?, self.connect().await?);
         let state = State::claim(&mut target, &self.source.name()).await?.unwrap_or_default();
@@ -143,7 +149,7 @@ impl Move {
         Ok(replay)
     }
 
-    /// Source and target, held still at the source's present position.
+    /// Returns source and target connections with snapshots at the source's current position.
     async fn meet(&self, replay: &mut Replay<'_>) -> Result<(Conn, Conn)> {
         let (Snapshot { mut conns, position }, mut target) =
             (self.source.snapshot(1).await?, self.connect().await?);
@@ -157,7 +163,7 @@ impl Move {
     async fn end(&self, mut replay: Replay<'_>) -> Result<()> {
         let (source, target) = self.meet(&mut replay).await?;
         self.progress.say(&format!(
-            "everything up to {} is here: applications may use {} now",
+            "replicated up to {}: applications can now use {}",
             replay.position,
             self.target.address()
         ));
@@ -165,7 +171,7 @@ impl Move {
         let end = self.source.end(&mut self.source.server.connect("").await?).await?;
         if !replay.position.has(&end) {
             self.progress.say(&format!(
-                "warning: somebody still writes to the source, up to {end}; the same command brings that"
+                "warning: the source is still being written to, up to {end}; rerun the command to catch up"
             ));
         }
         Ok(())

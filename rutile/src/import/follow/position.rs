@@ -1,17 +1,17 @@
-//! Where in a binlog something is. Pure.
+//! Binlog positions: file offsets and GTID sets.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-/// Behind some transactions. GTIDs are the same on all replicas of a source.
+/// A position after a set of transactions. GTIDs are the same on all replicas of a source.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Position {
-    /// Of a MySQL without GTIDs: a file and an offset.
+    /// File name and offset, for MySQL without GTIDs.
     File(String, u64),
-    /// By server: runs of numbers, first and last.
+    /// MySQL GTID set: inclusive ranges of transaction numbers by server UUID.
     Mysql(BTreeMap<String, Vec<(u64, u64)>>),
-    /// By domain: server and number of the last one.
+    /// MariaDB GTIDs: the server id and sequence number of the last transaction, by domain.
     Mariadb(BTreeMap<u32, (u32, u64)>),
 }
 
@@ -20,7 +20,7 @@ fn parts(set: &str) -> impl Iterator<Item = &str> {
 }
 
 impl Position {
-    /// `uuid:1-5:7,…`; none of a set with tags.
+    /// Parses a MySQL GTID set such as `uuid:1-5:7,…`. Returns `None` if it has tags.
     pub fn of_mysql(set: &str) -> Option<Position> {
         let run = |run: &str| {
             let (first, last) = run.split_once('-').unwrap_or((run, run));
@@ -33,7 +33,7 @@ impl Position {
         parts(set).map(server).collect::<Option<_>>().map(Position::Mysql)
     }
 
-    /// `0-1-25,…`
+    /// Parses a MariaDB GTID list such as `0-1-25,…`.
     pub fn of_mariadb(set: &str) -> Option<Position> {
         let domain = |part: &str| {
             let mut numbers = part.split('-');
@@ -45,7 +45,7 @@ impl Position {
         parts(set).map(domain).collect::<Option<_>>().map(Position::Mariadb)
     }
 
-    /// Goes behind `more`, if that is of the same kind.
+    /// Advances this position to include `other`, if both are of the same kind.
     pub fn add(&mut self, more: &Position) {
         match (self, more) {
             (Position::File(file, offset), Position::File(next, at))
@@ -79,7 +79,7 @@ impl Position {
         }
     }
 
-    /// Whether it has all of `other`.
+    /// Returns whether this position includes all of `other`.
     pub fn has(&self, other: &Position) -> bool {
         let mut both = self.clone();
         both.add(other);
@@ -87,7 +87,7 @@ impl Position {
     }
 }
 
-/// As its server writes it.
+/// Formats the position in the source server's syntax.
 impl std::fmt::Display for Position {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let parts: Vec<String> = match self {

@@ -1,4 +1,5 @@
-//! Does to the target what the binlog says, in its order. Several of the source's transactions make one here; none is cut in two.
+//! Applies the binlog to the target in order. Several source transactions are batched into one target
+//! transaction, and none is ever split.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -24,23 +25,25 @@ use crate::error::{Error, Result};
 use crate::import::load::TableName;
 use crate::remote::{literal, quoted};
 
-/// The source's transactions of so long are committed together.
+/// Source transactions received within this interval are committed together.
 const ROUND: Duration = Duration::from_millis(100);
-/// A source that sends no sign of life for so long is connected to again.
+/// Reconnect if the source sends no event or heartbeat for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
-/// Statements that are sent together.
+/// Size at which buffered statements are sent.
 const SENT_BYTES: usize = 256 << 10;
 const MARIADB_GTID_EVENT: u8 = 162;
-/// Kinds of events that change rows in a way that is not followed: an incident, XA, tagged GTIDs, and MariaDB's packed ones.
+/// Event types whose row changes cannot be replicated: incidents, XA, partial JSON updates, tagged GTIDs and
+/// MariaDB's compressed events.
 const REFUSED_EVENTS: [u8; 11] = [26, 38, 39, 42, 165, 166, 167, 168, 169, 170, 171];
 
+/// Applies a binlog stream to the target.
 pub struct Replay<'a> {
     of: &'a Move,
     target: Conn,
     binlog: BinlogStream,
-    /// Behind the last whole transaction.
+    /// Position after the last complete transaction.
     pub position: Position,
-    /// Where it will be behind the one that is read.
+    /// Position after the transaction that is being read.
     next: Position,
     file: String,
     is_within: bool,
@@ -48,10 +51,10 @@ pub struct Replay<'a> {
     checks_keys: bool,
     heard: Instant,
     tables: HashMap<TableName, Table>,
-    /// Not sent yet.
+    /// Buffered statements that have not been sent yet.
     sql: String,
     pub rows: u64,
-    /// When the source did the last thing that is here, by its clock.
+    /// Source timestamp of the last applied event.
     pub done_s: Option<u32>,
 }
 
@@ -60,6 +63,11 @@ fn unreadable(error: std::io::Error) -> Error {
 }
 
 impl<'a> Replay<'a> {
+    /// Starts reading the binlog after `position`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the binlog stream cannot be opened or the target connection fails.
     pub async fn open(
         of: &'a Move,
         mut target: Conn,
@@ -86,7 +94,12 @@ impl<'a> Replay<'a> {
         })
     }
 
-    /// Takes what comes within a moment, but nothing behind `until`, and commits it.
+    /// Applies the events of one batch interval, stopping at `until`, and commits them.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the source disconnects or times out, an event is unsupported or the target rejects a
+    /// statement.
     pub async fn round(&mut self, until: Option<&Position>) -> Result<()> {
         let (end, before) = (Instant::now() + ROUND, self.position.clone());
         while self.is_within || Instant::now() < end && !until.is_some_and(|until| self.position.has(until)) {
@@ -94,13 +107,13 @@ impl<'a> Replay<'a> {
                 Ok(event) => {
                     self.take(
                         &event?
-                            .ok_or_else(|| Error::Connection("the source has ended its binlog".to_owned()))?,
+                            .ok_or_else(|| Error::Connection("the source closed the binlog stream".to_owned()))?,
                     )
                     .await?;
                     self.heard = Instant::now();
                 }
                 Err(_) if self.heard.elapsed() > SILENCE_MAX => {
-                    return Err(Error::Connection("the source is silent".to_owned()));
+                    return Err(Error::Connection("the source stopped sending heartbeats".to_owned()));
                 }
                 Err(_) => {}
             }
@@ -129,7 +142,7 @@ impl<'a> Replay<'a> {
         let (header, kind) = (event.header(), event.header().event_type_raw());
         if REFUSED_EVENTS.contains(&kind) {
             return Err(Error::Import(format!(
-                "behind {} comes what cannot be followed, such as XA (event {kind})",
+                "unsupported binlog event after {}, such as XA (event {kind})",
                 self.position
             )));
         }
@@ -169,7 +182,7 @@ impl<'a> Replay<'a> {
         let map = self
             .binlog
             .get_tme(event.table_id())
-            .ok_or_else(|| Error::Import("the binlog has rows of no table".to_owned()))?;
+            .ok_or_else(|| Error::Import("the binlog has a row event without a table map".to_owned()))?;
         let name =
             TableName { database: map.database_name().into_owned(), table: map.table_name().into_owned() };
         if !self.of.source.follows(&name.database) {
@@ -193,7 +206,7 @@ impl<'a> Replay<'a> {
     }
 
     async fn statement(&mut self, query: &QueryEvent<'_>, time_s: u32) -> Result<()> {
-        // So MySQL ends what CREATE TABLE … SELECT has made.
+        // MySQL appends this suffix to the CREATE TABLE that it logs for CREATE TABLE … SELECT.
         let (text, schema) = (
             query.query_raw().strip_suffix(b" START TRANSACTION").unwrap_or(query.query_raw()),
             query.schema(),
@@ -218,12 +231,12 @@ impl<'a> Replay<'a> {
                 )));
             }
             Some(statement) => databases_of(statement, &schema),
-            // The target says what it lacks.
+            // Send it anyway, so that the target reports what it does not support.
             None if is_about_tables(text) => vec![&*schema],
             None => Vec::new(),
         };
         if databases.is_empty() {
-            self.of.progress.say(&format!("left out: {shown}"));
+            self.of.progress.say(&format!("skipped: {shown}"));
         }
         if !databases.iter().any(|database| database.is_empty() || self.of.source.follows(database)) {
             return Ok(());
@@ -231,16 +244,16 @@ impl<'a> Replay<'a> {
         self.commit(true).await?;
         self.tables.clear();
         let mut conn = self.of.connect().await?;
-        // It may be one that is not followed, or is about to be made.
+        // The database may not be replicated, or may not exist yet.
         let _ = conn.query_drop(format!("USE {}", quoted(&schema))).await;
         conn.query_drop(settings).await?;
         match (conn.query_drop(text).await.map_err(Error::from), std::mem::take(&mut self.was_changing)) {
             (Err(Error::Import(why)), true) => {
-                self.of.progress.say(&format!("warning: taken for done: {shown}: {why}"))
+                self.of.progress.say(&format!("warning: assuming already applied: {shown}: {why}"))
             }
             (Err(Error::Import(why)), false) => {
                 return Err(Error::Import(format!(
-                    "{shown}: {why}. Make that change here by hand; the same command then goes on behind it"
+                    "{shown}: {why}. Apply the change to the target manually, then rerun the command to resume"
                 )));
             }
             (done, _) => done?,
@@ -249,9 +262,10 @@ impl<'a> Replay<'a> {
     }
 }
 
-/// What of the source's session decides what a change of the schema does.
+/// Returns the SET statement and parse options that reproduce the source session's settings for a DDL
+/// statement.
 fn settings(query: &QueryEvent<'_>, time_s: u32) -> (String, ParseOptions) {
-    /// REAL_AS_FLOAT, PIPES_AS_CONCAT, ANSI_QUOTES and NO_BACKSLASH_ESCAPES: the same bits everywhere.
+    /// The `sql_mode` bits that are the same in all MySQL and MariaDB versions.
     const MODES: [(u64, &str); 4] =
         [(1, "REAL_AS_FLOAT"), (2, "PIPES_AS_CONCAT"), (4, "ANSI_QUOTES"), (1 << 20, "NO_BACKSLASH_ESCAPES")];
     let (mut set, mut options) = (format!("SET timestamp = {time_s}"), ParseOptions::default());
@@ -281,7 +295,7 @@ fn settings(query: &QueryEvent<'_>, time_s: u32) -> (String, ParseOptions) {
     (set, options)
 }
 
-/// Whose schema a statement changes.
+/// Returns the databases whose schema the statement changes.
 fn databases_of<'a>(statement: &'a Statement, current: &'a str) -> Vec<&'a str> {
     let names: Vec<&ObjectName> = match statement {
         Statement::CreateDatabase(create) => return vec![&create.name],
@@ -300,7 +314,7 @@ fn databases_of<'a>(statement: &'a Statement, current: &'a str) -> Vec<&'a str> 
     names.iter().map(|name| name.schema.as_deref().unwrap_or(current)).collect()
 }
 
-/// Of a statement that cannot be parsed.
+/// Returns whether an unparsable statement looks like table, index or database DDL.
 fn is_about_tables(text: &[u8]) -> bool {
     let mut lexer = Lexer::new(text, false, true);
     let mut words =

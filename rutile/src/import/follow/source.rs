@@ -1,4 +1,4 @@
-//! The MySQL or MariaDB that is left.
+//! The MySQL or MariaDB server that is being migrated from.
 
 use std::collections::HashMap;
 
@@ -13,7 +13,7 @@ use crate::remote::Server;
 
 const OWN_DATABASES: [&str; 5] =
     ["information_schema", "mysql", "performance_schema", "sys", super::state::DATABASE];
-/// Variables, if the server has them, and what they must be.
+/// Required values of the source's variables, where the server has them.
 const NEEDED: [(&str, &str); 5] = [
     ("log_bin", "ON"),
     ("binlog_format", "ROW"),
@@ -22,27 +22,34 @@ const NEEDED: [(&str, &str); 5] = [
     ("log_bin_compress", "OFF"),
 ];
 
+/// The source server and the databases to replicate from it.
 pub struct Source {
     pub server: Server,
-    /// None means all.
+    /// Databases to replicate. Empty means all.
     databases: Vec<String>,
     is_mariadb: bool,
     has_gtids: bool,
-    /// What foreign keys do to children is in the binlog; InnoDB leaves that to the replica.
+    /// The binlog contains the effects of foreign key actions. With InnoDB's native foreign keys, the replica
+    /// must apply them itself.
     pub logs_cascades: bool,
 }
 
-/// Transactions that all see the source as it was at one position.
+/// Connections whose transactions all see the source at the same position.
 pub struct Snapshot {
     pub conns: Vec<Conn>,
     pub position: Position,
 }
 
 impl Source {
+    /// Connects to the source and checks its binlog settings.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the URL is invalid, the server is unreachable or its binlog settings are unsuitable.
     pub async fn open(url: &str) -> Result<Source> {
-        // Not in the parser's words: they may quote the password.
+        // Do not include the parser's message, which may quote the password.
         let options = Opts::from_url(url)
-            .map_err(|_| Error::Config("--follow reads mysql://user@host:port/[database,…]".to_owned()))?;
+            .map_err(|_| Error::Config("--follow expects mysql://user@host:port/[database,…]".to_owned()))?;
         let databases =
             options.db_name().into_iter().flat_map(|names| names.split(',')).map(str::to_owned).collect();
         let password =
@@ -56,7 +63,7 @@ impl Source {
             NEEDED.iter().find(|(name, wanted)| value(name).is_some_and(|is| is != *wanted))
         {
             return Err(Error::Import(format!(
-                "{} cannot be followed: set {name} = '{wanted}' there",
+                "{} cannot be followed: set {name} = '{wanted}' on it",
                 server.address()
             )));
         }
@@ -69,11 +76,12 @@ impl Source {
         })
     }
 
-    /// Without credentials.
+    /// Returns the source's URL without credentials.
     pub fn name(&self) -> String {
         format!("mysql://{}/{}", self.server.address(), self.databases.join(","))
     }
 
+    /// Returns whether the database is replicated.
     pub fn follows(&self, database: &str) -> bool {
         if self.databases.is_empty() {
             !OWN_DATABASES.contains(&database)
@@ -82,6 +90,11 @@ impl Source {
         }
     }
 
+    /// Lists the replicated databases.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a requested database does not exist or the query fails.
     pub async fn databases(&self, conn: &mut Conn) -> Result<Vec<String>> {
         let all: Vec<String> = conn.query("SHOW DATABASES").await?;
         match self.databases.iter().find(|name| !all.contains(name)) {
@@ -90,7 +103,11 @@ impl Source {
         }
     }
 
-    /// Views, or tables with about their bytes; the largest first.
+    /// Lists the views, or the tables with their approximate size in bytes, largest first.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the query fails.
     pub async fn tables(&self, conn: &mut Conn, views: bool) -> Result<Vec<(TableName, u64)>> {
         let asked = "SELECT table_schema, table_name, CAST(IFNULL(data_length, 0) AS UNSIGNED) FROM information_schema.tables \
                      WHERE (table_type = 'VIEW') = ? ORDER BY 3 DESC";
@@ -100,7 +117,11 @@ impl Source {
         Ok(all.into_iter().filter(|(name, _)| self.follows(&name.database)).collect())
     }
 
-    /// Behind all that is written.
+    /// Returns the current end of the binlog.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the query fails or the source reports no position.
     pub async fn end(&self, conn: &mut Conn) -> Result<Position> {
         let position = if self.is_mariadb {
             conn.query_first("SELECT @@gtid_binlog_pos")
@@ -118,10 +139,15 @@ impl Source {
                 gtids.or_else(|| Some(Position::File(row.get(0)?, row.get(1)?)))
             })
         };
-        position.ok_or_else(|| Error::Import("the source does not tell where its binlog ends".to_owned()))
+        position.ok_or_else(|| Error::Import("the source did not report its binlog position".to_owned()))
     }
 
-    /// Writers wait for the moment that this takes, five seconds at most.
+    /// Opens `count` connections with snapshots at the same position. Writers are briefly blocked, for at
+    /// most five seconds.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the global read lock cannot be taken or a connection fails.
     pub async fn snapshot(&self, count: usize) -> Result<Snapshot> {
         let (mut lock, mut conns) = (self.server.connect("").await?, Vec::new());
         for _ in 0..count {
@@ -130,7 +156,7 @@ impl Source {
             conns.push(conn);
         }
         let locked = lock.query_drop("SET lock_wait_timeout = 5; FLUSH TABLES WITH READ LOCK").await;
-        locked.map_err(|error| Error::Import(format!("the source cannot be held still for a moment, which needs RELOAD and no long statement: {error}")))?;
+        locked.map_err(|error| Error::Import(format!("cannot lock the source; this requires RELOAD and no long-running statements: {error}")))?;
         for conn in &mut conns {
             hold_still(conn).await?;
         }
@@ -139,7 +165,11 @@ impl Source {
         Ok(Snapshot { conns, position })
     }
 
-    /// What comes behind a position; a sign of life each second.
+    /// Opens the binlog stream after `from`, with a heartbeat every second.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the source is unreachable or rejects the request.
     pub async fn binlog(&self, from: &Position) -> Result<BinlogStream> {
         let mut conn = self.server.connect("").await?;
         conn.query_drop("SET @master_heartbeat_period = 1000000000, @source_heartbeat_period = 1000000000, net_write_timeout = 3600").await?;
@@ -164,7 +194,11 @@ impl Source {
     }
 }
 
-/// From now on a connection sees everything as it is now.
+/// Starts a transaction with a consistent snapshot on the connection.
+///
+/// # Errors
+///
+/// Fails if the transaction cannot be started.
 pub async fn hold_still(conn: &mut Conn) -> Result<()> {
     Ok(conn.query_drop("SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ; START TRANSACTION WITH CONSISTENT SNAPSHOT").await?)
 }

@@ -1,4 +1,5 @@
-//! How far a source has been followed. It is kept in the target, and written in the transactions that it speaks of.
+//! Replication checkpoint of a source. It is stored in the target and written in the same transactions as the
+//! changes that it covers.
 
 use mysql_async::Conn;
 use mysql_async::prelude::Queryable;
@@ -10,16 +11,21 @@ use crate::remote::literal;
 
 pub const DATABASE: &str = "rutile_import";
 
+/// The saved progress of replication from one source.
 #[derive(Default, Serialize, Deserialize)]
 pub struct State {
-    /// None until the copy is whole.
+    /// `None` until the initial copy is complete.
     pub position: Option<Position>,
-    /// The change of the schema that comes next was begun, and may be done.
+    /// The next DDL statement was started and may already have been applied.
     pub is_changing: bool,
 }
 
 impl State {
-    /// Of a source that nobody else follows, as long as this connection lasts.
+    /// Takes an exclusive lock on the source for the lifetime of the connection, and returns its saved state.
+    ///
+    /// # Errors
+    ///
+    /// Fails if another import holds the lock or the state cannot be read.
     pub async fn claim(target: &mut Conn, source: &str) -> Result<Option<State>> {
         let table = "sources (source VARCHAR(700) PRIMARY KEY, state LONGTEXT)";
         target
@@ -28,7 +34,7 @@ impl State {
             ))
             .await?;
         if target.exec_first("SELECT GET_LOCK(MD5(?), 30)", (source,)).await? != Some(true) {
-            return Err(Error::Import(format!("another rutile import follows {source}")));
+            return Err(Error::Import(format!("another rutile import is already following {source}")));
         }
         let text: Option<String> = target
             .exec_first(format!("SELECT state FROM {DATABASE}.sources WHERE source = ?"), (source,))
@@ -38,7 +44,7 @@ impl State {
             .map_err(|error| Error::Import(format!("{DATABASE}.sources: {error}")))
     }
 
-    /// What writes it.
+    /// Returns the statement that saves the state.
     pub fn statement(&self, source: &str) -> String {
         format!(
             "REPLACE INTO {DATABASE}.sources VALUES ({}, {})",

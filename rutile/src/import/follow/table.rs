@@ -1,4 +1,5 @@
-//! A table as the target has it, which is as the source had it at the position reached; and its rows in the binlog as statements.
+//! Converts binlog row events to SQL statements. It uses the target's table definition, which equals the
+//! source's at the current position.
 
 use std::io;
 
@@ -14,7 +15,8 @@ use crate::error::{Error, Result};
 use crate::import::load::TableName;
 use crate::remote::{literal, quoted};
 
-/// Of all connections: values mean the same on both sides, and whatever the source has can be stored.
+/// Session settings for all connections. They make values mean the same on both sides, and let the target
+/// store anything that the source holds.
 pub const SESSION: &str = "SET NAMES utf8mb4, time_zone = '+00:00', sql_mode = 'NO_AUTO_VALUE_ON_ZERO,ALLOW_INVALID_DATES', foreign_key_checks = 0";
 
 pub struct Column {
@@ -27,12 +29,16 @@ pub struct Column {
     is_generated: bool,
 }
 
+/// A table definition read from the target.
 pub struct Table {
     name: TableName,
     columns: Vec<Column>,
 }
 
 impl Table {
+    /// # Errors
+    ///
+    /// Fails if the table does not exist on the target or the query fails.
     pub async fn describe(target: &mut Conn, name: &TableName) -> Result<Table> {
         let asked = "SELECT column_name, data_type, column_type LIKE '% unsigned%', character_set_name, character_octet_length, \
                      column_key = 'PRI', generation_expression != '' FROM information_schema.columns \
@@ -48,35 +54,39 @@ impl Table {
         };
         let columns = target.exec_map(asked, (&name.database, &name.table), column).await?;
         if columns.is_empty() {
-            return Err(Error::Import(format!("there is no table {name} here")));
+            return Err(Error::Import(format!("there is no table {name} in the target")));
         }
         Ok(Table { name: name.clone(), columns })
     }
 
-    /// Those that are given their values.
+    /// Returns the columns that are not generated.
     pub fn stored(&self) -> impl Iterator<Item = &Column> {
         self.columns.iter().filter(|column| !column.is_generated)
     }
 
-    /// Reads them, with all digits.
+    /// Returns a query that reads the stored columns at full precision.
     pub fn select(&self) -> String {
         let exactly = |column: &Column| match (&*column.ty, quoted(&column.name)) {
             ("float" | "double", name) => format!("{name} + 0e0"),
-            // As in a dump, decimals within a document become numbers like any other.
+            // Normalize decimals in JSON to ordinary numbers, as a dump does.
             ("json", name) => format!("CAST(CAST({name} AS CHAR) AS JSON)"),
             (_, name) => name,
         };
         format!("SELECT {} FROM {}", list(self.stored().map(exactly), ", "), self.name.quoted())
     }
 
-    /// Appends statements that do what an event says. Answers how many rows it is about.
+    /// Appends the statements that apply a row event. Returns the number of rows.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the event lacks a full row image or cannot be decoded.
     pub fn replay(
         &self,
         event: &RowsEventData<'_>,
         map: &TableMapEvent<'_>,
         sql: &mut String,
     ) -> io::Result<u64> {
-        // Columns behind expressions in indexes come last.
+        // The hidden columns of functional indexes come last.
         let images = [event.columns_before_image(), event.columns_after_image()]
             .map(|image| image.map(|columns| columns.iter_ones().collect::<Vec<_>>()));
         if images
@@ -84,7 +94,7 @@ impl Table {
             .flatten()
             .any(|present| !present.iter().copied().take(self.columns.len()).eq(0..self.columns.len()))
         {
-            return Err(io::Error::other("the binlog does not have all its columns (binlog_row_image)"));
+            return Err(io::Error::other("the binlog lacks a full row image (binlog_row_image)"));
         }
         let (mut data, name, mut inserted, mut count) =
             (ParseBuf(event.rows_data()), self.name.quoted(), Vec::new(), 0);
@@ -121,7 +131,8 @@ impl Table {
         Ok(count)
     }
 
-    /// Finds a row by its key; without one, any one row that is the same.
+    /// Returns a condition that finds the row by primary key. Without one, it matches any single identical
+    /// row.
     fn condition(&self, row: &[String]) -> String {
         let (values, mut keys) =
             (self.stored().zip(row), self.columns.iter().filter(|column| column.is_key).peekable());
@@ -143,7 +154,8 @@ impl Table {
         list(values.map(same), " AND ") + " LIMIT 1"
     }
 
-    /// The stored columns, as literals. MariaDB does not say which are unsigned, so the library's rows would not do.
+    /// Decodes the stored columns as literals. MariaDB's binlog does not mark unsigned columns, so the
+    /// library's row decoder cannot be used.
     fn row<'a>(
         &self,
         data: &mut ParseBuf<'a>,
@@ -173,7 +185,7 @@ impl Table {
                     row.push(format!("CAST({} AS JSON)", json(document.parse()?)))
                 }
                 (_, BinlogValue::JsonDiff(_)) => {
-                    return Err(io::Error::other("a part of a document (binlog_row_value_options)"));
+                    return Err(io::Error::other("a partial JSON update (binlog_row_value_options)"));
                 }
             }
         }
@@ -185,7 +197,7 @@ fn list(items: impl Iterator<Item = String>, between: &str) -> String {
     items.collect::<Vec<_>>().join(between)
 }
 
-/// TIME with hundredths: the library misreads negative ones.
+/// Decodes a TIME value with one or two fractional digits. The library misreads negative values.
 fn short_time(stored: [u8; 4]) -> Value {
     let packed = i64::from(u32::from_be_bytes(stored)) - (1 << 31);
     let part = |shift: u32, bits: u32| (packed.unsigned_abs() >> shift) as u32 % (1 << bits);
@@ -199,7 +211,8 @@ fn short_time(stored: [u8; 4]) -> Value {
     )
 }
 
-/// An expression for a document: as text it would lose the digits of its decimals.
+/// Returns an expression that builds the JSON document. A text literal would lose the precision of its
+/// decimals.
 fn json(document: JsonDom) -> String {
     let value = |part| format!("CAST({} AS JSON)", json(part));
     match document {
@@ -243,7 +256,7 @@ impl Column {
             }
             ("bit", ..) => bytes.iter().fold(0, number).to_string(),
             ("set", ..) => bytes.iter().rev().fold(0, number).to_string(),
-            // Plain strings let the server keep the statement's plan.
+            // Plain string literals let the server use its plan cache.
             (_, Some("utf8mb4" | "utf8mb3"), Ok(text)) => literal(text),
             (ty, charset, _) => {
                 if ty == "binary" {

@@ -1,4 +1,4 @@
-//! Expressions of definitions, as far as MySQL has the same.
+//! Translates the expressions in table definitions to MySQL, where it has an equivalent.
 
 use crate::remote::quoted;
 use sqlparser::ast::{
@@ -6,12 +6,12 @@ use sqlparser::ast::{
     Value,
 };
 
-/// A text as it stands in statements.
+/// Quotes a string literal.
 pub fn literal(text: &str) -> String {
     format!("'{}'", text.replace('\\', "\\\\").replace('\'', "''"))
 }
 
-/// Without casts and parentheses around it.
+/// Strips the casts and parentheses around an expression.
 pub fn inner(expr: &Expr) -> &Expr {
     match expr {
         Expr::Cast { expr, .. } | Expr::Nested(expr) => inner(expr),
@@ -23,7 +23,8 @@ pub fn name(name: &Ident) -> String {
     quoted(&name.value)
 }
 
-/// Casts are left out: columns have types of their own. `None`: MySQL may know nothing like it.
+/// Translates an expression to MySQL syntax. Casts are dropped, because the columns have their own types.
+/// Returns `None` if MySQL may have no equivalent.
 pub fn written(expr: &Expr) -> Option<String> {
     let list =
         |exprs: &[Expr]| exprs.iter().map(written).collect::<Option<Vec<_>>>().map(|texts| texts.join(", "));
@@ -46,7 +47,7 @@ pub fn written(expr: &Expr) -> Option<String> {
         Expr::InList { expr, list: members, negated } => {
             format!("{} {}IN ({})", written(expr)?, not(negated), list(members)?)
         }
-        // What PostgreSQL makes of IN.
+        // PostgreSQL rewrites IN as `= ANY (ARRAY[…])`.
         Expr::AnyOp { left, compare_op: Binary::Eq, right, .. } => {
             let Expr::Array(members) = inner(right) else { return None };
             format!("{} IN ({})", written(left)?, list(&members.elem)?)

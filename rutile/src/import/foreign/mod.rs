@@ -1,6 +1,7 @@
-//! Dumps of PostgreSQL (`pg_dump`) and SQLite (`.dump`).
+//! Import of PostgreSQL (`pg_dump`) and SQLite (`.dump`) dumps.
 //!
-//! A dump is read twice: first its definitions, so that tables have all their keys before a row comes, then its rows.
+//! A dump is read twice: first for its definitions, so that tables have all their keys before any row is
+//! loaded, and then for its rows.
 
 mod exprs;
 mod pieces;
@@ -23,12 +24,17 @@ use crate::cli::Dialect;
 use crate::error::{Error, Result};
 use crate::remote::{quoted, refused};
 
-/// Brings a dump in.
+/// Imports a dump.
+///
+/// # Errors
+///
+/// Fails if `--database` is missing, the dump cannot be read or translated, or the server rejects a table or
+/// its rows.
 pub async fn load(import: &Arc<Import>, path: &Path, dialect: Dialect) -> Result<()> {
     let database = import.args.database.clone();
-    let database = database.ok_or_else(|| Error::Import("say with --database where the tables go".into()))?;
+    let database = database.ok_or_else(|| Error::Import("specify the target database with --database".into()))?;
     let mut schema = Schema::new(dialect, database);
-    // What is read is counted when the rows are.
+    // Progress is counted only in the second pass.
     let mut pieces = Pieces::open(path, &Progress::default())?;
     let mut line = Vec::new();
     while let Some(text) = pieces.statement()? {
@@ -53,22 +59,22 @@ pub async fn load(import: &Arc<Import>, path: &Path, dialect: Dialect) -> Result
         }
     }
     for what in &schema.left_out {
-        import.progress.say(&format!("left out: {what}"));
+        import.progress.say(&format!("skipped: {what}"));
     }
     Ok(())
 }
 
-/// `COPY public.item (id, name) FROM stdin`
+/// Parses the table and columns of a statement such as `COPY public.item (id, name) FROM stdin`.
 fn copied_table(text: &[u8]) -> Option<(Vec<String>, Vec<String>)> {
     let rest = text.strip_prefix(b"COPY ")?;
-    // It is written as an INSERT names its table.
+    // The table and columns have the same syntax as in an INSERT.
     let end = rest.windows(11).rposition(|words| words == b" FROM stdin")?;
     let insert = [b"INSERT INTO ", &rest[..end], b" VALUES "].concat();
     let insert = Insert::read(&insert)?;
     Some((insert.table, insert.columns))
 }
 
-/// A table whose rows are being read.
+/// The table whose rows are being read.
 struct Current {
     load: TableLoad,
     kinds: Vec<Kind>,
@@ -79,7 +85,7 @@ struct Rows<'a> {
     import: &'a Arc<Import>,
     schema: &'a Schema,
     current: Option<Current>,
-    /// Tables whose rows have all been read.
+    /// Loads whose input has been read completely.
     ending: Ending,
 }
 
@@ -108,7 +114,7 @@ impl Rows<'_> {
         self.ending.settle(0).await
     }
 
-    /// Whether the rows that follow are to be brought in.
+    /// Starts or continues the load of a table. Returns whether the following rows should be imported.
     async fn begin(&mut self, pieces: &Pieces, table: Vec<String>, mut columns: Vec<String>) -> Result<bool> {
         let name = self.schema.table_name(table);
         let goes_on = |current: &Current| current.load.name == name && current.named == columns;
@@ -122,7 +128,7 @@ impl Rows<'_> {
         self.ending.settle(self.import.jobs.saturating_sub(1)).await?;
         let named = columns.clone();
         let Some(kinds) = self.schema.kinds(&name, &mut columns) else {
-            return Err(pieces.error(format!("rows of {name}, which the dump does not define so")));
+            return Err(pieces.error(format!("rows of {name} do not match a table definition in the dump")));
         };
         let load = self.load(name, columns).await?;
         load.mark(pieces.place());
@@ -132,7 +138,7 @@ impl Rows<'_> {
 
     async fn load(&self, name: TableName, mut columns: Vec<String>) -> Result<TableLoad> {
         let mut conn = self.import.server.connect(&name.database).await?;
-        // Moments with a time zone are stored in UTC.
+        // Timestamps with a time zone are stored in UTC.
         conn.query_drop("SET time_zone = '+00:00'").await.map_err(|error| refused(&error))?;
         let forms = fields::begin(self.import, &mut conn, &name, &mut columns).await?;
         let statement = statement(&name, &columns, &forms, "utf8mb4", false);
@@ -156,18 +162,18 @@ impl Rows<'_> {
         load.lines.push(b'\n');
         load.rows += 1;
         if load.lines.len() >= CHUNK_BYTES && !load.send().await {
-            // Why, it tells at its end.
+            // Finishing the load reports the actual error.
             self.end();
             return self
                 .ending
                 .settle(0)
                 .await
-                .and(Err(Error::Import("the server has ended the load".into())));
+                .and(Err(Error::Import("the server aborted the load".into())));
         }
         Ok(())
     }
 
-    /// The table's rows have all been read: they come in while others are read.
+    /// Ends the current table's input. Its load finishes in the background.
     fn end(&mut self) {
         let Some(Current { load, .. }) = self.current.take() else { return };
         let import = Arc::clone(self.import);

@@ -1,4 +1,4 @@
-//! Statements and rows of a dump, as `pg_dump` and SQLite's `.dump` write them.
+//! Splits the output of `pg_dump` and SQLite's `.dump` into statements and COPY rows.
 
 use std::io::{BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};
@@ -8,10 +8,10 @@ use crate::import::file::{self, unreadable};
 use crate::import::progress::Progress;
 use crate::import::text::Place;
 
-/// What the text is within.
+/// Lexical state of the scanner.
 enum Within {
     Nothing,
-    /// A text in quotes; whether a backslash hides the next character.
+    /// Inside a quoted string. `escapes` is true if a backslash escapes the next character.
     Quotes {
         quote: u8,
         escapes: bool,
@@ -21,7 +21,7 @@ enum Within {
     Comment,
 }
 
-/// A dump, piece by piece.
+/// A streaming reader over a dump.
 pub struct Pieces {
     path: PathBuf,
     reader: BufReader<Box<dyn Read + Send>>,
@@ -30,6 +30,9 @@ pub struct Pieces {
 }
 
 impl Pieces {
+    /// # Errors
+    ///
+    /// Fails if the file cannot be opened.
     pub fn open(path: &Path, progress: &Progress) -> Result<Pieces> {
         let reader = file::open(path, progress).map_err(|error| unreadable(path, &error))?;
         Ok(Pieces {
@@ -40,31 +43,35 @@ impl Pieces {
         })
     }
 
-    /// Where the last piece began.
+    /// Returns the location at which the last statement started.
     pub fn place(&self) -> Place {
         Place { path: self.path.clone(), line: self.begun_at }
     }
 
-    /// What is wrong with the last piece.
+    /// Returns an error at the last statement's location.
     pub fn error(&self, message: impl std::fmt::Display) -> Error {
         Error::Import(format!("{}: {message}", self.place()))
     }
 
-    /// Appends a line; false at the end.
+    /// Appends a line to `to`. Returns false at the end of the file.
     fn read_line(&mut self, to: &mut Vec<u8>) -> Result<bool> {
         let read = self.reader.read_until(b'\n', to).map_err(|error| unreadable(&self.path, &error))?;
         self.line += 1;
         Ok(read > 0)
     }
 
-    /// The next statement, without its semicolon.
+    /// Returns the next statement, without its semicolon.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file cannot be read.
     pub fn statement(&mut self) -> Result<Option<Vec<u8>>> {
         let mut text = Vec::new();
         let (mut at, mut within) = (0, Within::Nothing);
         while self.read_line(&mut text)? {
             if text[..at].trim_ascii().is_empty() {
                 self.begun_at = self.line;
-                // A command of the client, such as `\connect`.
+                // Skip client meta-commands such as `\connect`.
                 if text[at..].starts_with(b"\\") {
                     text.truncate(at);
                     continue;
@@ -92,7 +99,7 @@ impl Pieces {
                         at += 1;
                         continue;
                     }
-                    // A doubled quote ends one text and begins the next.
+                    // A doubled quote ends one string and immediately starts the next.
                     (Within::Quotes { quote, .. }, byte) if byte == *quote => Within::Nothing,
                     (Within::Nothing, b'$') => match dollar_tag(rest) {
                         Some(tag) => {
@@ -117,7 +124,11 @@ impl Pieces {
         Ok((!rest.is_empty()).then(|| rest.to_vec()))
     }
 
-    /// The next row of a COPY; false behind the last.
+    /// Reads the next row of a COPY block. Returns false after the last one.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file cannot be read.
     pub fn copied(&mut self, line: &mut Vec<u8>) -> Result<bool> {
         line.clear();
         let more = self.read_line(line)?;
@@ -128,7 +139,7 @@ impl Pieces {
     }
 }
 
-/// Whether a statement is whole: a trigger of SQLite has statements in it.
+/// Returns whether a semicolon ends the statement. The body of a SQLite trigger contains semicolons.
 fn ends(statement: &[u8]) -> bool {
     let begins = |words: &str| {
         let mut found = statement.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());

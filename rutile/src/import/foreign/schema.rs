@@ -1,7 +1,8 @@
-//! Definitions of PostgreSQL and SQLite, as MySQL has them.
+//! Translates PostgreSQL and SQLite definitions to MySQL.
 //!
-//! Tables are made with their primary and plain keys, so that rows come in sorted; what else there is comes behind the rows, each
-//! by itself: what MySQL has nothing for is left out, with a word.
+//! Tables are created with their primary keys and plain indexes, so that rows are bulk loaded in sorted
+//! order. Everything else is added after the rows, one statement at a time. Objects that have no MySQL
+//! equivalent are skipped with a message.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -20,7 +21,7 @@ use crate::cli::Dialect;
 use crate::import::load::TableName;
 use crate::remote::quoted;
 
-/// Bytes of a key that texts without a length share.
+/// Number of characters that the unbounded text columns of one key share.
 const KEY_CHARACTERS: usize = 750;
 
 #[derive(Debug)]
@@ -38,11 +39,11 @@ struct Column {
 struct Key {
     name: Option<String>,
     is_unique: bool,
-    /// Columns, and whether they go down.
+    /// Column names, each with a flag for descending order.
     columns: Vec<(String, bool)>,
 }
 
-/// A table as it is to be made.
+/// A table to create.
 #[derive(Debug, Default)]
 pub struct Table {
     columns: Vec<Column>,
@@ -51,17 +52,17 @@ pub struct Table {
     comment: Option<String>,
 }
 
-/// Something that comes behind the rows.
+/// A statement that runs after the rows are loaded.
 #[derive(Debug)]
 pub struct Later {
     pub what: String,
     pub statement: String,
 }
 
-/// All that a dump defines.
+/// All definitions in a dump.
 pub struct Schema {
     dialect: Dialect,
-    /// Where tables are that name no database, or the schema `public`.
+    /// Target database for unqualified tables and those in the `public` schema.
     database: String,
     pub tables: BTreeMap<TableName, Table>,
     enums: HashMap<String, String>,
@@ -98,7 +99,7 @@ impl Schema {
         Schema { dialect, database, tables, enums, references, later, left_out }
     }
 
-    /// The table that a name of the dump means.
+    /// Resolves a qualified name in the dump to a target table.
     pub fn table_name(&self, mut parts: Vec<String>) -> TableName {
         let table = parts.pop().unwrap_or_default();
         let database = parts.pop().filter(|schema| schema != "public" && schema != "main");
@@ -109,7 +110,11 @@ impl Schema {
         self.table_name(name.0.iter().filter_map(|part| Some(part.as_ident()?.value.clone())).collect())
     }
 
-    /// Takes a statement of the dump in; an error says why a table cannot be made.
+    /// Adds a statement of the dump to the schema.
+    ///
+    /// # Errors
+    ///
+    /// Returns a message if a CREATE TABLE cannot be parsed or translated.
     pub fn take(&mut self, statement: &[u8]) -> Result<(), String> {
         let text = String::from_utf8_lossy(statement);
         let mut words = text.split_whitespace().map(str::to_ascii_lowercase);
@@ -119,7 +124,7 @@ impl Schema {
             ("create" | "comment", _) | ("alter", "table") => {}
             _ => return Ok(()),
         }
-        // The options of the sequence behind it do not matter.
+        // Ignore the options of the underlying sequence.
         let identity = text.find("AS IDENTITY (").filter(|_| first == "alter");
         let text = identity.map_or(&*text, |place| &text[..place + "AS IDENTITY".len()]);
         let grammar: &dyn Grammar = match self.dialect {
@@ -170,7 +175,7 @@ impl Schema {
             Statement::CreateIndex(index) => {
                 let name = self.named(&index.table_name);
                 let is_tree = matches!(&index.using, None | Some(IndexType::BTree | IndexType::Hash));
-                // NULLs differ from each other anyway.
+                // An IS NOT NULL predicate can be dropped, because NULLs never conflict in a unique index.
                 let is_whole = match index.predicate.as_ref().map(inner) {
                     None => true,
                     Some(Expr::IsNotNull(_)) => true,
@@ -267,7 +272,7 @@ impl Schema {
         let title = defined.name.value.clone();
         let (ty, kind) = self
             .type_of(&defined.data_type)
-            .ok_or_else(|| format!("column {title} of {of}: MySQL has no type like {}", defined.data_type))?;
+            .ok_or_else(|| format!("column {title} of {of}: MySQL has no equivalent of type {}", defined.data_type))?;
         let mut column = Column {
             name: title.clone(),
             ty,
@@ -283,7 +288,7 @@ impl Schema {
                 ColumnOption::Default(value) => set_default(&mut column, value),
                 ColumnOption::PrimaryKey(_) => {
                     table.primary = vec![(title.clone(), false)];
-                    // The row's number: SQLite gives the next one.
+                    // An INTEGER PRIMARY KEY is SQLite's auto-assigned rowid.
                     column.counts = self.dialect == Dialect::Sqlite && column.ty == "BIGINT";
                 }
                 ColumnOption::Unique(_) => {
@@ -308,7 +313,7 @@ impl Schema {
                 ColumnOption::Generated { generation_expr: Some(expr), .. } => {
                     column.generated = written(expr);
                     if column.generated.is_none() {
-                        return Err(format!("column {title} of {of}: MySQL may not compute {expr}"));
+                        return Err(format!("column {title} of {of}: cannot translate the expression {expr}"));
                     }
                 }
                 _ => {}
@@ -333,7 +338,7 @@ impl Schema {
         };
         let is_sqlite = self.dialect == Dialect::Sqlite;
         let name = match ty {
-            // Rows of SQLite have 64 bits for each number.
+            // All SQLite integers are 64-bit.
             DataType::SmallInt(_) | DataType::Int2(_) | DataType::TinyInt(_) if !is_sqlite => {
                 "SMALLINT".to_owned()
             }
@@ -378,7 +383,7 @@ impl Schema {
             DataType::Time(digits, TimezoneInfo::None | TimezoneInfo::WithoutTimeZone) => {
                 format!("TIME({})", precise(*digits))
             }
-            // In UTC; a TIMESTAMP of MySQL ends in 2038.
+            // Stored as DATETIME in UTC, because MySQL's TIMESTAMP ends in 2038.
             DataType::Timestamp(digits, _) | DataType::Datetime(digits) => {
                 return Some((format!("DATETIME({})", precise(*digits)), Kind::Moment));
             }
@@ -415,7 +420,7 @@ impl Schema {
         Some((name, Kind::Plain))
     }
 
-    /// What makes a table.
+    /// Returns the CREATE TABLE statement for a table.
     pub fn definition(&self, name: &TableName, table: &Table) -> String {
         let keys = || std::iter::once(&table.primary).chain(table.keys.iter().map(|key| &key.columns));
         let has_text = |wanted: &String| {
@@ -438,7 +443,7 @@ impl Schema {
             if !column.is_nullable || is_primary {
                 line += " NOT NULL";
             }
-            // MySQL counts in the first column of a key only.
+            // MySQL allows AUTO_INCREMENT only on the first column of a key.
             if column.counts && keys().any(|key| key.first().is_some_and(|(first, _)| *first == column.name))
             {
                 line += " AUTO_INCREMENT";
@@ -463,7 +468,7 @@ impl Schema {
         }
         let comment =
             table.comment.as_deref().map(|text| format!(" COMMENT={}", literal(text))).unwrap_or_default();
-        // Equal texts are equal bytes there.
+        // PostgreSQL and SQLite compare strings bytewise for equality.
         let options = "DEFAULT CHARSET=utf8mb4 COLLATE=utf8mb4_0900_bin";
         format!(
             "CREATE TABLE IF NOT EXISTS {} (\n  {}\n) {options}{comment}",
@@ -472,7 +477,7 @@ impl Schema {
         )
     }
 
-    /// What comes behind the rows.
+    /// Takes the statements to run after the rows are loaded, including foreign keys.
     pub fn later(&mut self) -> Vec<Later> {
         let mut later = std::mem::take(&mut self.later);
         for (child, key) in &self.references {
@@ -501,7 +506,7 @@ impl Schema {
         later
     }
 
-    /// The columns that rows have without naming them, and what is done with values.
+    /// Returns the conversion for each column. An empty `columns` is filled with the table's stored columns.
     pub fn kinds(&self, name: &TableName, columns: &mut Vec<String>) -> Option<Vec<Kind>> {
         let table = self.tables.get(name)?;
         if columns.is_empty() {
@@ -530,7 +535,7 @@ fn set_default(column: &mut Column, value: &Expr) {
         }
         Expr::Value(found) if matches!(found.value, Value::Null) => None,
         value => written(value).map(|text| match &*column.ty {
-            // Only computed ones are allowed there.
+            // These types allow only expression defaults.
             "LONGTEXT" | "LONGBLOB" | "JSON" => format!("({text})"),
             _ => text,
         }),

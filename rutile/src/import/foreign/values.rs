@@ -1,4 +1,4 @@
-//! Values of rows, as PostgreSQL and SQLite write them, and as MySQL reads them.
+//! Parses PostgreSQL and SQLite row values and converts them to the form that MySQL expects.
 
 use rutile_parser::lexer::unescape;
 
@@ -9,24 +9,24 @@ pub enum Value {
     Text(Vec<u8>),
 }
 
-/// What is to be done with a column's values.
+/// The conversion to apply to a column's values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     Plain,
-    /// `t` and `f`
+    /// Booleans written as `t` and `f`.
     Flag,
-    /// `\x00ff`
+    /// Binary data written as `\x00ff`.
     Bytes,
-    /// `2024-02-29 10:00:00+00`
+    /// Timestamps such as `2024-02-29 10:00:00+00`.
     Moment,
-    /// `{a,"b c"}`; whether its members are texts.
+    /// Arrays such as `{a,"b c"}`. `has_strings` is true if the elements are strings.
     List {
         of_texts: bool,
     },
 }
 
 impl Kind {
-    /// What MySQL is to be given.
+    /// Converts a value to MySQL's format.
     pub fn convert(self, text: Vec<u8>) -> Vec<u8> {
         match (self, &text[..]) {
             (Kind::Flag, b"t" | b"true") => b"1".to_vec(),
@@ -44,7 +44,7 @@ fn of_hex(digits: &[u8]) -> Vec<u8> {
     digits.chunks_exact(2).map(|pair| digit(pair[0]) << 4 | digit(pair[1])).collect()
 }
 
-/// An array of PostgreSQL as JSON.
+/// Converts a PostgreSQL array to JSON.
 fn json_of(text: &[u8], of_texts: bool) -> Vec<u8> {
     let mut json = Vec::with_capacity(text.len() + 8);
     let mut at = 0;
@@ -90,7 +90,7 @@ fn put_json_text(text: &[u8], json: &mut Vec<u8>) {
     json.extend(serde_json::to_vec(&String::from_utf8_lossy(text)).unwrap_or_default());
 }
 
-/// The values of a row of COPY.
+/// Parses a COPY row.
 pub fn copied(line: &[u8]) -> Vec<Value> {
     line.split(|byte| *byte == b'\t')
         .map(|field| match field {
@@ -120,7 +120,7 @@ pub fn copied(line: &[u8]) -> Vec<Value> {
         .collect()
 }
 
-/// `INSERT INTO table [(columns)] VALUES`, and where its rows begin.
+/// A parsed `INSERT INTO table [(columns)] VALUES` head, with a reader over its rows.
 pub struct Insert<'a> {
     pub table: Vec<String>,
     pub columns: Vec<String>,
@@ -133,7 +133,7 @@ struct Reader<'a> {
 }
 
 impl<'a> Insert<'a> {
-    /// `None`: that is another statement.
+    /// Parses the head of an INSERT. Returns `None` for any other statement.
     pub fn read(text: &'a [u8]) -> Option<Insert<'a>> {
         let mut reader = Reader { text, at: 0 };
         if !(reader.word("insert") && reader.word("into")) {
@@ -158,7 +158,11 @@ impl<'a> Insert<'a> {
         reader.word("values").then_some(Insert { table, columns, rows: reader })
     }
 
-    /// The next row; an error says what cannot be read.
+    /// Parses the next row.
+    ///
+    /// # Errors
+    ///
+    /// Returns a message with the text that cannot be parsed.
     pub fn row(&mut self) -> Result<Option<Vec<Value>>, String> {
         let rows = &mut self.rows;
         rows.take(b',');
@@ -231,7 +235,7 @@ impl Reader<'_> {
         (!name.is_empty()).then_some(name)
     }
 
-    /// A text in quotes, in which the quote itself is doubled.
+    /// Parses a quoted string in which the quote is escaped by doubling.
     fn quoted(&mut self, quote: u8) -> Option<Vec<u8>> {
         self.at += 1;
         let mut text = Vec::new();
@@ -266,7 +270,7 @@ impl Reader<'_> {
                 self.at = begin + end + 2;
                 Value::Text(unescape(&text[..end], b'\'', true))
             }
-            // What SQLite's shell makes of control characters.
+            // SQLite's shell writes control characters with `replace`, `char` and `unistr`.
             (b"replace", Some(b'(')) => {
                 self.at += 1;
                 let [text, from, to] = [self.value()?, self.comma_value()?, self.comma_value()?];
@@ -309,7 +313,7 @@ fn replaced(text: &[u8], from: &[u8], to: &[u8]) -> Vec<u8> {
     out
 }
 
-/// `\u000a` and the like.
+/// Decodes Unicode escapes such as `\u000a`.
 fn of_codes(text: &[u8]) -> Vec<u8> {
     let text = String::from_utf8_lossy(text);
     let (mut out, mut rest) = (String::with_capacity(text.len()), &*text);

@@ -1,4 +1,5 @@
-//! Columns in MySQL's words: for SHOW COLUMNS, SHOW CREATE TABLE and information_schema.
+//! Formats columns and table options as MySQL does, for SHOW COLUMNS, SHOW CREATE TABLE and
+//! `information_schema`.
 
 use rutile_expr::types::field_type::NOT_FIXED_DECIMALS;
 use rutile_expr::types::{Collation, FieldType, MysqlType};
@@ -6,7 +7,7 @@ use rutile_expr::types::{Collation, FieldType, MysqlType};
 use crate::model::partition::PartitionBy;
 use crate::model::{ColumnDefault, ColumnInfo, IndexColumnInfo, Partitioning, TableInfo};
 
-/// The bare type name: `int`, `varchar`.
+/// Returns the bare type name, such as `int` or `varchar`.
 pub fn data_type(ty: &FieldType) -> &'static str {
     let binary = ty.collation == Collation::Binary;
     match ty.tp {
@@ -45,7 +46,7 @@ pub fn data_type(ty: &FieldType) -> &'static str {
     }
 }
 
-/// The whole type: `int unsigned`, `varchar(20)`, `enum('a','b')`.
+/// Returns the full type, such as `int unsigned`, `varchar(20)` or `enum('a','b')`.
 pub fn column_type(ty: &FieldType) -> String {
     let mut text = data_type(ty).to_string();
     match ty.tp {
@@ -79,7 +80,7 @@ pub fn column_type(ty: &FieldType) -> String {
     text
 }
 
-/// Text in single quotes, as SHOW CREATE TABLE writes it.
+/// Quotes and escapes a string as SHOW CREATE TABLE does.
 pub fn quote(text: &str) -> String {
     let mut out = String::with_capacity(text.len() + 2);
     out.push('\'');
@@ -97,12 +98,12 @@ pub fn quote(text: &str) -> String {
     out
 }
 
-/// A name in backquotes.
+/// Quotes an identifier with backticks.
 pub fn quote_name(name: &str) -> String {
     format!("`{}`", name.replace('`', "``"))
 }
 
-/// `CURRENT_TIMESTAMP` with the column's digits.
+/// Formats `CURRENT_TIMESTAMP` with the column's fractional-second precision.
 fn now(column: &ColumnInfo) -> String {
     match column.ty.decimals {
         0 => "CURRENT_TIMESTAMP".into(),
@@ -115,7 +116,7 @@ fn bits(bytes: &[u8]) -> String {
     format!("b'{value:b}'")
 }
 
-/// The column `Default` of SHOW COLUMNS; `None` is NULL.
+/// Returns the `Default` column of SHOW COLUMNS. `None` means NULL.
 pub fn shown_default(column: &ColumnInfo) -> Option<String> {
     match &column.default {
         ColumnDefault::None | ColumnDefault::Null => None,
@@ -131,7 +132,7 @@ pub fn shown_default(column: &ColumnInfo) -> Option<String> {
     }
 }
 
-/// An expression as information_schema has it: escaped like a text.
+/// Escapes an expression like a string, as `information_schema` does.
 pub fn shown_expression(text: &str) -> String {
     text.replace('\\', "\\\\").replace('\'', "\\'")
 }
@@ -152,7 +153,7 @@ const OPTIONS: [&str; 13] = [
     "COMPRESSION",
     "CONNECTION",
 ];
-/// Options in the order of CREATE_OPTIONS, which names some in upper case.
+/// Options in the order of `CREATE_OPTIONS`, which prints some names in uppercase.
 const CREATE_OPTIONS: [&str; 12] = [
     "MAX_ROWS",
     "MIN_ROWS",
@@ -175,7 +176,7 @@ fn options_in<'t>(table: &'t TableInfo, order: &'t [&str]) -> impl Iterator<Item
     })
 }
 
-/// The options behind the character set in SHOW CREATE TABLE.
+/// Formats the table options that follow the character set in SHOW CREATE TABLE.
 pub fn table_options(table: &TableInfo) -> String {
     let mut text = String::new();
     for (name, value) in options_in(table, &OPTIONS) {
@@ -208,7 +209,7 @@ pub fn create_options(table: &TableInfo) -> String {
         PartitionBy::Columns(columns) => columns.is_empty(),
         PartitionBy::Expr(_) => false,
     };
-    // MySQL overlooks those by the primary key.
+    // MySQL omits `partitioned` for tables partitioned by the implicit primary key.
     let partitioned = table.partitioning.as_ref().filter(|partitioning| !names_nothing(partitioning));
     let partitioned = partitioned.map(|_| "partitioned".to_owned());
     options_in(table, &CREATE_OPTIONS).map(option).chain(partitioned).collect::<Vec<_>>().join(" ")
@@ -224,7 +225,7 @@ pub fn row_format(table: &TableInfo) -> String {
     }
 }
 
-/// A key part for SHOW INDEX and information_schema: the column's name, or the expression.
+/// Returns the column name or expression of a key part, for SHOW INDEX and `information_schema`.
 pub fn key_part<'a>(table: &'a TableInfo, part: &IndexColumnInfo) -> (Option<&'a str>, Option<String>) {
     let column = &table.columns[part.offset];
     match &column.generated {
@@ -233,7 +234,7 @@ pub fn key_part<'a>(table: &'a TableInfo, part: &IndexColumnInfo) -> (Option<&'a
     }
 }
 
-/// The DEFAULT clause of SHOW CREATE TABLE, if one is written.
+/// Returns the DEFAULT clause of SHOW CREATE TABLE, if the column has one.
 pub fn default_clause(column: &ColumnInfo) -> Option<String> {
     match &column.default {
         ColumnDefault::None => None,
@@ -251,12 +252,12 @@ pub fn default_clause(column: &ColumnInfo) -> Option<String> {
     }
 }
 
-/// `ON UPDATE …` if the column has it, in the given words.
+/// Returns the column's ON UPDATE clause, if any, with the keywords spelled as in `keywords`.
 pub fn on_update_clause(column: &ColumnInfo, words: &str) -> Option<String> {
     column.on_update_now.then(|| format!("{words} {}", now(column)))
 }
 
-/// The column `Extra`.
+/// Returns the `Extra` column of SHOW COLUMNS.
 pub fn extra(column: &ColumnInfo) -> String {
     let mut parts = Vec::new();
     if column.auto_increment {
@@ -275,13 +276,13 @@ pub fn extra(column: &ColumnInfo) -> String {
     parts.join(" ")
 }
 
-/// The column `Key`: PRI, UNI, MUL or nothing.
+/// Returns the `Key` column of SHOW COLUMNS: PRI, UNI, MUL or empty.
 pub fn key(table: &TableInfo, offset: usize) -> &'static str {
     let public = || table.indexes.iter().filter(|index| index.state.is_public());
     if public().any(|index| index.primary && index.columns.iter().any(|part| part.offset == offset)) {
         return "PRI";
     }
-    // Without a primary key the first unique index without NULLs stands for it.
+    // Without a primary key, the first unique index on NOT NULL columns is shown as the primary key.
     if table.primary().is_none() {
         let stand_in = public().find(|index| {
             index.unique

@@ -11,7 +11,8 @@ use crate::table::foreign_key;
 use rutile_error::Result;
 use rutile_parser::ast::Statement;
 
-/// The statement that creates a table. `next_auto_id` is the next AUTO_INCREMENT value, 0 or 1 if none was taken.
+/// Returns the CREATE TABLE statement of a table. `next_auto_id` is the next AUTO_INCREMENT value, or 0 or 1
+/// if none has been allocated.
 pub fn table(database: &str, table: &TableInfo, next_auto_id: u64) -> String {
     let mut lines: Vec<String> =
         table.public_columns().map(|(_, column)| column_line(table, column)).collect();
@@ -42,7 +43,12 @@ pub fn table(database: &str, table: &TableInfo, next_auto_id: u64) -> String {
     sql + &table_options(table) + &show_partitions::clause(table)
 }
 
-/// The statement that creates a view; within its own database its name and those of the tables go without it.
+/// Returns the CREATE VIEW statement of a view. If the view is in the `current` database, names in that
+/// database are unqualified.
+///
+/// # Errors
+///
+/// Fails if the stored query cannot be parsed.
 pub fn view(database: &str, table: &TableInfo, view: &ViewInfo, current: Option<&str>) -> Result<String> {
     let here = current.is_some_and(|current| current.eq_ignore_ascii_case(database));
     let parsed = rutile_parser::parse_one(view.query.as_bytes(), rutile_parser::ParseOptions::default())?;
@@ -82,7 +88,7 @@ fn column_line(table: &TableInfo, column: &ColumnInfo) -> String {
         if differs || column.explicit_collation {
             let _ = write!(line, " CHARACTER SET {}", collation.charset().name());
         }
-        // The default collation of utf8mb4 was another one in older versions.
+        // Older MySQL versions had a different default collation for utf8mb4, so it is spelled out.
         let says_more = differs && collation == Collation::DEFAULT;
         if says_more || column.explicit_collation || !collation.is_default() {
             let _ = write!(line, " COLLATE {}", collation.name());
@@ -152,7 +158,7 @@ fn index_line(table: &TableInfo, index: &IndexInfo) -> String {
     line
 }
 
-/// The statement that creates a database.
+/// Returns the CREATE DATABASE statement of a database.
 pub fn database(info: &DatabaseInfo, if_not_exists: bool) -> String {
     let collation = info.collation;
     let collate = if collation.is_default() && collation.charset() != Charset::Utf8mb4 {

@@ -1,4 +1,4 @@
-//! The partitions in SHOW CREATE TABLE, in MySQL's layout.
+//! The PARTITION BY clause of SHOW CREATE TABLE, in MySQL's layout.
 
 use std::fmt::Write;
 
@@ -9,16 +9,17 @@ use crate::model::partition::{
 };
 use rutile_parser::keywords;
 
-/// Options in the order in which they are written.
+/// Partition options in output order.
 const OPTIONS: [&str; 7] =
     ["TABLESPACE", "NODEGROUP", "MAX_ROWS", "MIN_ROWS", "DATA DIRECTORY", "INDEX DIRECTORY", "COMMENT"];
 
-/// What follows the table's options: a comment that older servers skip. Empty without partitions.
+/// Returns the PARTITION BY clause as a versioned comment, or an empty string if the table is not
+/// partitioned.
 pub fn clause(table: &TableInfo) -> String {
     let Some(partitioning) = &table.partitioning else { return String::new() };
     let function = &partitioning.function;
     let by_columns = is_by_columns(function);
-    // What older servers do not know.
+    // COLUMNS partitioning and TO_SECONDS() require MySQL 5.5.
     let reads_seconds = |function: &PartitionFunction| match &function.by {
         PartitionBy::Expr(text) => text.contains("to_seconds("),
         PartitionBy::Columns(_) => false,
@@ -54,13 +55,13 @@ pub fn clause(table: &TableInfo) -> String {
     sql + " */"
 }
 
-/// Whether it is RANGE COLUMNS or LIST COLUMNS.
+/// Returns whether the method is RANGE COLUMNS or LIST COLUMNS.
 pub fn is_by_columns(function: &PartitionFunction) -> bool {
     let by_value = matches!(function.method, PartitionMethod::Range | PartitionMethod::List);
     by_value && matches!(function.by, PartitionBy::Columns(_))
 }
 
-/// A name, quoted only where it must be.
+/// Formats a name, quoting it only if necessary.
 fn name(name: &str) -> String {
     let plain = name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_' || c == '$' || !c.is_ascii())
         && !name.starts_with(|c: char| c.is_ascii_digit());
@@ -105,7 +106,7 @@ fn values(values: &PartitionValues, by_columns: bool) -> String {
     }
 }
 
-/// The values alone, as information_schema has them.
+/// Formats the values for `information_schema.PARTITIONS.PARTITION_DESCRIPTION`.
 pub fn description(values: &PartitionValues) -> String {
     match values {
         PartitionValues::None => String::new(),

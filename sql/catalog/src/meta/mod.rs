@@ -1,26 +1,26 @@
-//! The catalog's stored form.
+//! The persistent form of the catalog.
 //!
-//! Keys, all under `m` (no separators; integers are memcomparable, 8 bytes):
+//! All keys start with `m`. There are no separators, and integers are 8-byte memcomparable.
 //!
 //! ```text
-//! m/v                      schema version, decimal text; every change writes it, so changes never overlap
-//! m/n                      last id given to a database or table, decimal text
-//! m/d database_id          DatabaseInfo as JSON
+//! m/v                       schema version, decimal; written by every change, which serializes them
+//! m/n                       last allocated database or table ID, decimal
+//! m/d database_id           DatabaseInfo as JSON
 //! m/t database_id table_id  TableInfo as JSON
-//! m/s server_id            an SQL server and the definitions it may use: ServerEntry as JSON
-//! m/a                      the schema version that changed accounts last, decimal text
-//! m/b                      the bindings of plans: Bindings as JSON
-//! m/c version              what a schema version has changed, of the last ones: Touched as JSON
-//! m/j job_id               a change of the schema, under way or over: Job as JSON
-//! m/p job_id               how far it is: JobProgress as JSON
-//! m/k job_id               what people ask of it: Wish as JSON
-//! m/l job_id               how many rows a second it may do, decimal text
-//! m/h job_id               what other servers do for it: Shares as JSON
-//! m/g table_id             a dropped table whose data is to be removed: DroppedTable as JSON
+//! m/s server_id             ServerEntry as JSON: an SQL server and the definitions it may use
+//! m/a                       last schema version that changed accounts, decimal
+//! m/b                       Bindings as JSON: global plan bindings
+//! m/c version               SchemaDiff as JSON, for recent schema versions
+//! m/j job_id                DdlJob as JSON: a running or finished DDL job
+//! m/p job_id                JobProgress as JSON
+//! m/k job_id                ControlRequest as JSON: a cancel or pause request
+//! m/l job_id                the job's rate limit in rows per second, decimal
+//! m/h job_id                Subtasks as JSON: backfill work assigned to other servers
+//! m/g table_id              DroppedTable as JSON: data awaiting deletion
 //! ```
 //!
-//! Accounts are at `m_account/` user NUL host, as JSON. Other rooms keep their own keys beside these: `mauto` for AUTO_INCREMENT,
-//! `mtask`, `mbackup` and `mrestore` for what is under way, `mconsole` for the console.
+//! Accounts are stored as JSON at `m_account/` user NUL host. Other modules have their own prefixes: `mauto`
+//! for AUTO_INCREMENT, `mtask`, `mbackup` and `mrestore` for running tasks, and `mconsole` for the console.
 
 pub(crate) mod schema_diff;
 pub mod task;
@@ -58,13 +58,17 @@ const WISH_PREFIX: &[u8] = b"m/k";
 const LIMIT_PREFIX: &[u8] = b"m/l";
 const SHARES_PREFIX: &[u8] = b"m/h";
 const ACCOUNTS_VERSION_KEY: &[u8] = b"m/a";
-/// Of all accounts.
+/// Key prefix of all accounts.
 pub const ACCOUNT_PREFIX: &[u8] = b"m_account/";
 
-/// What the keys of the records begin with that a backup takes along; databases come before tables.
+/// Key prefixes of the records included in a backup. Databases come before tables.
 pub const BACKED_UP: [&[u8]; 4] = [BINDINGS_KEY, DATABASE_PREFIX, TABLE_PREFIX, ACCOUNT_PREFIX];
 
-/// The change that has made one of these records; `None` for other keys.
+/// Returns the change that recreates a backed-up record, or `None` for any other key.
+///
+/// # Errors
+///
+/// Fails if the record is corrupt.
 pub fn change_of(key: &[u8], value: &[u8]) -> Result<Option<Change>> {
     Ok(Some(match key.strip_prefix(TABLE_PREFIX).and_then(|mut ids| codec::decode_i64(&mut ids).ok()) {
         Some(database) => Change::PutTable(DatabaseId(database), decode(key, value)?),
@@ -75,34 +79,34 @@ pub fn change_of(key: &[u8], value: &[u8]) -> Result<Option<Change>> {
     }))
 }
 
-/// An SQL server.
+/// The registry entry of an SQL server.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServerEntry {
-    /// It uses no definition from before this schema version: all that earlier releases tell and heed.
+    /// The oldest schema version that the server may use. Earlier releases write and read only this field.
     pub version: i64,
-    /// When its lease ends, in the milliseconds of the cluster's timestamps.
+    /// Lease expiration, as the physical part of a cluster timestamp in milliseconds.
     pub until_ms: u64,
-    /// The same table by table.
+    /// The oldest versions in use, per table.
     #[serde(default)]
     pub in_use: Option<InUse>,
 }
 
-/// A table that is gone from the catalog and whose keys are still in the store.
+/// A dropped table or index whose data has not been deleted yet.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct DroppedTable {
     pub table: TableId,
-    /// Only this index's keys; the whole table without it.
+    /// The dropped index, or `None` if the whole table was dropped.
     #[serde(default)]
     pub index: Option<i64>,
-    /// What it was, if it can be brought back.
+    /// The table's definition, if it can be recovered.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub definition: Option<Definition>,
 }
 
-/// A table as it was when it was dropped.
+/// The definition of a table at the time it was dropped.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Definition {
-    /// Its database's name.
+    /// Name of the table's database.
     pub database: String,
     pub table: Arc<TableInfo>,
     /// The schema version that dropped it.
@@ -110,12 +114,12 @@ pub struct Definition {
 }
 
 impl DroppedTable {
-    /// Keys that nobody will ask for.
+    /// Creates a record for data that cannot be recovered.
     pub fn garbage(table: TableId, index: Option<i64>) -> DroppedTable {
         DroppedTable { table, index, definition: None }
     }
 
-    /// What the keys to be removed begin with: `t table_id [_i index_id]`.
+    /// Returns the prefix of the keys to delete: `t table_id [_i index_id]`.
     pub fn key_prefix(&self) -> Vec<u8> {
         let mut key = id_key(b"t", &[self.table.0]);
         if let Some(index) = self.index {
@@ -126,7 +130,7 @@ impl DroppedTable {
     }
 }
 
-/// A version and what it consists of.
+/// A fully loaded schema version.
 pub struct Loaded {
     pub version: i64,
     pub databases: Vec<(DatabaseInfo, Vec<TableInfo>)>,
@@ -140,16 +144,24 @@ fn id_key(prefix: &[u8], ids: &[i64]) -> Vec<u8> {
     key
 }
 
-/// The stored form of a record.
+/// Serializes a catalog record.
+///
+/// # Errors
+///
+/// Fails if the value cannot be serialized as JSON.
 pub fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>> {
     serde_json::to_vec(value)
-        .map_err(|error| Error::internal(format!("a catalog record cannot be written: {error}")))
+        .map_err(|error| Error::internal(format!("failed to serialize a catalog record: {error}")))
 }
 
-/// A record from its stored form.
+/// Deserializes a catalog record. `key` is used only in the error message.
+///
+/// # Errors
+///
+/// Fails if the record is corrupt.
 pub fn decode<T: DeserializeOwned>(key: &[u8], value: &[u8]) -> Result<T> {
     serde_json::from_slice(value).map_err(|error| {
-        Error::internal(format!("the catalog record at {} is damaged: {error}", hex::encode(key)))
+        Error::internal(format!("the catalog record at {} is corrupt: {error}", hex::encode(key)))
     })
 }
 
@@ -160,7 +172,11 @@ fn number(key: &[u8], value: Option<Bytes>) -> Result<i64> {
     }
 }
 
-/// All records whose keys begin so, as they are now.
+/// Reads the latest version of all records with this key prefix.
+///
+/// # Errors
+///
+/// Fails if the scan fails or a record is corrupt.
 pub async fn all<T: DeserializeOwned>(client: &Client, prefix: &[u8]) -> Result<Vec<T>> {
     let pairs = client
         .snapshot(client.timestamp().await?)
@@ -170,7 +186,12 @@ pub async fn all<T: DeserializeOwned>(client: &Client, prefix: &[u8]) -> Result<
     pairs.iter().map(|pair| decode(&pair.key, &pair.value)).collect()
 }
 
-/// Changes one record that is no part of the schema; `None` is its absence. `change` may run several times.
+/// Atomically updates a record that is not part of the schema. `None` means that the record does not exist.
+/// `change` may run several times.
+///
+/// # Errors
+///
+/// Fails if the record is corrupt or the transaction still fails after retries.
 pub async fn update<T: Serialize + DeserializeOwned>(
     client: &Client,
     key: &[u8],
@@ -190,12 +211,20 @@ pub async fn update<T: Serialize + DeserializeOwned>(
     }
 }
 
-/// The version alone: what servers look at to see whether they are current. No timestamp is taken.
+/// Reads only the schema version. Servers poll it to detect changes, without needing a timestamp.
+///
+/// # Errors
+///
+/// Fails if the read fails or the record is corrupt.
 pub async fn newest_version(snapshot: &Snapshot) -> Result<i64> {
     number(VERSION_KEY, snapshot.get(VERSION_KEY).await?)
 }
 
-/// Everything, as of one timestamp.
+/// Loads all databases and tables from one snapshot.
+///
+/// # Errors
+///
+/// Fails if a read fails, a record is corrupt, or a table has no database.
 pub async fn load(snapshot: &Snapshot) -> Result<Loaded> {
     let version = newest_version(snapshot).await?;
     let databases =
@@ -209,7 +238,7 @@ pub async fn load(snapshot: &Snapshot) -> Result<Loaded> {
     for pair in &tables {
         let mut rest = &pair.key[TABLE_PREFIX.len()..];
         let database = codec::decode_i64(&mut rest)
-            .map_err(|_| Error::internal(format!("the catalog key {} is damaged", hex::encode(&pair.key))))?;
+            .map_err(|_| Error::internal(format!("the catalog key {} is corrupt", hex::encode(&pair.key))))?;
         let table: TableInfo = decode(&pair.key, &pair.value)?;
         match loaded.iter_mut().find(|(info, _): &&mut (DatabaseInfo, Vec<TableInfo>)| info.id.0 == database)
         {
@@ -220,14 +249,22 @@ pub async fn load(snapshot: &Snapshot) -> Result<Loaded> {
     Ok(Loaded { version, databases: loaded })
 }
 
-/// What each of these versions has changed; `None` if that is not known of all.
+/// Reads the schema diffs of `versions`. Returns `None` if any is missing.
+///
+/// # Errors
+///
+/// Fails if the read fails or a record is corrupt.
 pub async fn touched(snapshot: &Snapshot, versions: RangeInclusive<i64>) -> Result<Option<Vec<Touched>>> {
     let found =
         records(snapshot, versions.map(|version| (version, id_key(TOUCHED_PREFIX, &[version])))).await?;
     Ok(found.into_iter().map(|(_, touched)| touched).collect())
 }
 
-/// The records of these databases, `None` for one that is gone.
+/// Reads the records of these databases; `None` for a dropped one.
+///
+/// # Errors
+///
+/// Fails if the read fails or a record is corrupt.
 pub async fn databases_of(
     snapshot: &Snapshot,
     databases: impl Iterator<Item = DatabaseId>,
@@ -235,7 +272,11 @@ pub async fn databases_of(
     records(snapshot, databases.map(|id| (id, id_key(DATABASE_PREFIX, &[id.0])))).await
 }
 
-/// The records of these tables, `None` for one that is gone.
+/// Reads the records of these tables; `None` for a dropped one.
+///
+/// # Errors
+///
+/// Fails if the read fails or a record is corrupt.
 pub async fn tables_of(
     snapshot: &Snapshot,
     tables: impl Iterator<Item = (DatabaseId, TableId)>,
@@ -255,10 +296,14 @@ async fn records<I, T: DeserializeOwned>(
     wanted.into_iter().map(record).collect()
 }
 
-/// All accounts, unless `known` are still the same ones.
+/// Loads all accounts, or returns `cached` if they have not changed.
+///
+/// # Errors
+///
+/// Fails if a read fails or a record is corrupt.
 pub async fn accounts(snapshot: &Snapshot, known: &Arc<AccountSet>) -> Result<Arc<AccountSet>> {
     let version = number(ACCOUNTS_VERSION_KEY, snapshot.get(ACCOUNTS_VERSION_KEY).await?)?;
-    // The first versions did not count changes.
+    // Early releases did not record an accounts version.
     if version > 0 && version == known.version() {
         return Ok(Arc::clone(known));
     }
@@ -267,7 +312,11 @@ pub async fn accounts(snapshot: &Snapshot, known: &Arc<AccountSet>) -> Result<Ar
     Ok(Arc::new(AccountSet::new(version, accounts)))
 }
 
-/// The bindings of plans.
+/// Loads the global plan bindings.
+///
+/// # Errors
+///
+/// Fails if the read fails or the record is corrupt.
 pub async fn bindings(snapshot: &Snapshot) -> Result<Arc<Bindings>> {
     let stored = snapshot.get(BINDINGS_KEY).await?;
     stored.map_or_else(|| Ok(Arc::default()), |value| decode(BINDINGS_KEY, &value).map(Arc::new))
@@ -277,100 +326,169 @@ fn account_key(name: &AccountName) -> Vec<u8> {
     [ACCOUNT_PREFIX, name.user.as_bytes(), b"\0", name.host.as_bytes()].concat()
 }
 
-/// The stored catalog within a transaction.
+/// Transactional access to the stored catalog.
 pub struct Meta<'a> {
     txn: &'a Transaction,
     view: ReadView,
 }
 
 impl<'a> Meta<'a> {
-    /// Through this transaction, at its snapshot.
+    /// Creates an accessor that reads at the transaction's snapshot.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the start timestamp cannot be obtained.
     pub async fn new(txn: &'a Transaction) -> Result<Meta<'a>> {
         let view = txn.view(txn.start_ts().await?);
         Ok(Meta { txn, view })
     }
 
-    /// The schema version.
+    /// Reads the schema version.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the read fails or the record is corrupt.
     pub async fn version(&self) -> Result<i64> {
         number(VERSION_KEY, self.view.get(VERSION_KEY).await?)
     }
 
     /// Sets the schema version.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the transaction rejects the write.
     pub fn set_version(&self, version: i64) -> Result<()> {
         Ok(self.txn.put(VERSION_KEY.to_vec(), encode(&version)?)?)
     }
 
-    /// Notes what a schema version changes, and forgets an old one.
+    /// Writes the diff of a schema version and deletes the oldest retained diff.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the transaction rejects the write.
     pub fn put_touched(&self, version: i64, touched: &Touched) -> Result<()> {
         self.txn.delete(id_key(TOUCHED_PREFIX, &[version - VERSIONS_MAX]))?;
         Ok(self.txn.put(id_key(TOUCHED_PREFIX, &[version]), encode(touched)?)?)
     }
 
-    /// The last id given out.
+    /// Reads the last allocated ID.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the read fails or the record is corrupt.
     pub async fn last_id(&self) -> Result<i64> {
         number(LAST_ID_KEY, self.view.get(LAST_ID_KEY).await?)
     }
 
-    /// Notes the last id given out.
+    /// Writes the last allocated ID.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the transaction rejects the write.
     pub fn set_last_id(&self, id: i64) -> Result<()> {
         Ok(self.txn.put(LAST_ID_KEY.to_vec(), encode(&id)?)?)
     }
 
+    /// # Errors
+    ///
+    /// Fails if the transaction rejects the write.
     pub fn put_database(&self, info: &DatabaseInfo) -> Result<()> {
         Ok(self.txn.put(id_key(DATABASE_PREFIX, &[info.id.0]), encode(info)?)?)
     }
 
+    /// # Errors
+    ///
+    /// Fails if the transaction rejects the write.
     pub fn delete_database(&self, id: DatabaseId) -> Result<()> {
         Ok(self.txn.delete(id_key(DATABASE_PREFIX, &[id.0]))?)
     }
 
+    /// # Errors
+    ///
+    /// Fails if the transaction rejects the write.
     pub fn put_table(&self, database: DatabaseId, table: &TableInfo) -> Result<()> {
         Ok(self.txn.put(id_key(TABLE_PREFIX, &[database.0, table.id.0]), encode(table)?)?)
     }
 
+    /// # Errors
+    ///
+    /// Fails if the transaction rejects the write.
     pub fn delete_table(&self, database: DatabaseId, table: TableId) -> Result<()> {
         Ok(self.txn.delete(id_key(TABLE_PREFIX, &[database.0, table.0]))?)
     }
 
+    /// # Errors
+    ///
+    /// Fails if the transaction rejects the write.
     pub fn put_account(&self, account: &Account) -> Result<()> {
         Ok(self.txn.put(account_key(&account.name), account.encode()?)?)
     }
 
+    /// # Errors
+    ///
+    /// Fails if the transaction rejects the write.
     pub fn delete_account(&self, name: &AccountName) -> Result<()> {
         Ok(self.txn.delete(account_key(name))?)
     }
 
+    /// # Errors
+    ///
+    /// Fails if the transaction rejects the write.
     pub fn put_bindings(&self, bindings: &Bindings) -> Result<()> {
         Ok(self.txn.put(BINDINGS_KEY.to_vec(), encode(bindings)?)?)
     }
 
-    /// Notes which version changed accounts last.
+    /// Records the last schema version that changed accounts.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the transaction rejects the write.
     pub fn set_accounts_version(&self, version: i64) -> Result<()> {
         Ok(self.txn.put(ACCOUNTS_VERSION_KEY.to_vec(), encode(&version)?)?)
     }
 
-    /// Notes that a table's data is to be removed.
+    /// Schedules the data of a dropped table or index for deletion.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the transaction rejects the write.
     pub fn put_dropped(&self, dropped: &DroppedTable) -> Result<()> {
         Ok(self.txn.put(dropped_key(dropped), encode(dropped)?)?)
     }
 
     /// Writes a job's record.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the transaction rejects the write.
     pub fn put_job(&self, job: &Job) -> Result<()> {
         Ok(self.txn.put(id_key(JOB_PREFIX, &[job.id.0]), encode(job)?)?)
     }
 
-    /// A job's record.
+    /// Reads a job's record.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the read fails or the record is corrupt.
     pub async fn job(&self, id: JobId) -> Result<Option<Job>> {
         let key = id_key(JOB_PREFIX, &[id.0]);
         self.view.get(&key).await?.map(|value| decode(&key, &value)).transpose()
     }
 
-    /// Notes how far a job is.
+    /// Writes a job's progress.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the transaction rejects the write.
     pub fn put_progress(&self, id: JobId, progress: &JobProgress) -> Result<()> {
         Ok(self.txn.put(id_key(PROGRESS_PREFIX, &[id.0]), encode(progress)?)?)
     }
 
-    /// Notes what is asked of a job, or that nothing is.
+    /// Sets or clears a job's control request.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the transaction rejects the write.
     pub fn set_wish(&self, id: JobId, wish: Option<Wish>) -> Result<()> {
         let key = id_key(WISH_PREFIX, &[id.0]);
         match wish {
@@ -379,17 +497,29 @@ impl<'a> Meta<'a> {
         }
     }
 
-    /// Notes how many rows a second a job may do; 0 for any number.
+    /// Sets a job's rate limit in rows per second. 0 means unlimited.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the transaction rejects the write.
     pub fn set_limit(&self, id: JobId, rows_per_s: u64) -> Result<()> {
         Ok(self.txn.put(id_key(LIMIT_PREFIX, &[id.0]), encode(&rows_per_s)?)?)
     }
 
-    /// Notes what other servers do for a job.
+    /// Writes a job's backfill subtasks.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the transaction rejects the write.
     pub fn put_shares(&self, id: JobId, shares: &Shares) -> Result<()> {
         Ok(self.txn.put(id_key(SHARES_PREFIX, &[id.0]), encode(shares)?)?)
     }
 
-    /// Forgets a job.
+    /// Deletes all records of a job.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the transaction rejects the write.
     pub fn delete_job(&self, id: JobId) -> Result<()> {
         for prefix in [JOB_PREFIX, PROGRESS_PREFIX, WISH_PREFIX, LIMIT_PREFIX, SHARES_PREFIX] {
             self.txn.delete(id_key(prefix, &[id.0]))?;
@@ -398,16 +528,28 @@ impl<'a> Meta<'a> {
     }
 
     /// Writes a server's entry.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the transaction rejects the write.
     pub fn put_server(&self, id: u64, entry: &ServerEntry) -> Result<()> {
         Ok(self.txn.put(id_key(SERVER_PREFIX, &[id as i64]), encode(entry)?)?)
     }
 
-    /// A server is gone.
+    /// Deletes a server's entry.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the transaction rejects the write.
     pub fn delete_server(&self, id: u64) -> Result<()> {
         Ok(self.txn.delete(id_key(SERVER_PREFIX, &[id as i64]))?)
     }
 
-    /// The data of a dropped table is gone.
+    /// Deletes the record of a dropped table after its data has been deleted.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the transaction rejects the write.
     pub fn delete_dropped(&self, dropped: &DroppedTable) -> Result<()> {
         Ok(self.txn.delete(dropped_key(dropped))?)
     }
@@ -417,44 +559,68 @@ fn dropped_key(dropped: &DroppedTable) -> Vec<u8> {
     id_key(DROPPED_PREFIX, &[dropped.table.0, dropped.index.unwrap_or(0)])
 }
 
-/// The SQL servers' entries, by id.
+/// Reads the entries of all SQL servers, ordered by ID.
+///
+/// # Errors
+///
+/// Fails if the scan fails or a record is corrupt.
 pub async fn servers(snapshot: &Snapshot) -> Result<Vec<(u64, ServerEntry)>> {
     let pairs = snapshot.scan(KeyRange::prefix(SERVER_PREFIX), ScanOptions::default()).collect().await?;
     let mut servers = Vec::with_capacity(pairs.len());
     for pair in &pairs {
         let id = codec::decode_i64(&mut &pair.key[SERVER_PREFIX.len()..])
-            .map_err(|_| Error::internal(format!("the catalog key {} is damaged", hex::encode(&pair.key))))?;
+            .map_err(|_| Error::internal(format!("the catalog key {} is corrupt", hex::encode(&pair.key))))?;
         servers.push((id as u64, decode(&pair.key, &pair.value)?));
     }
     Ok(servers)
 }
 
-/// Where a job's record is.
+/// Returns the key of a job's record.
 pub fn job_key(id: JobId) -> Vec<u8> {
     id_key(JOB_PREFIX, &[id.0])
 }
 
-/// A job's record.
+/// Reads a job's record.
+///
+/// # Errors
+///
+/// Fails if the read fails or the record is corrupt.
 pub async fn job(snapshot: &Snapshot, id: JobId) -> Result<Option<Job>> {
     of_job(snapshot, JOB_PREFIX, id).await
 }
 
-/// How far a job is.
+/// Reads a job's progress.
+///
+/// # Errors
+///
+/// Fails if the read fails or the record is corrupt.
 pub async fn progress(snapshot: &Snapshot, id: JobId) -> Result<Option<JobProgress>> {
     of_job(snapshot, PROGRESS_PREFIX, id).await
 }
 
-/// What is asked of a job.
+/// Reads a job's control request.
+///
+/// # Errors
+///
+/// Fails if the read fails or the record is corrupt.
 pub async fn wish(snapshot: &Snapshot, id: JobId) -> Result<Option<Wish>> {
     of_job(snapshot, WISH_PREFIX, id).await
 }
 
-/// How many rows a second a job may do; 0 for any number.
+/// Reads a job's rate limit in rows per second. 0 means unlimited.
+///
+/// # Errors
+///
+/// Fails if the read fails or the record is corrupt.
 pub async fn limit(snapshot: &Snapshot, id: JobId) -> Result<u64> {
     Ok(of_job(snapshot, LIMIT_PREFIX, id).await?.unwrap_or_default())
 }
 
-/// What other servers do for a job.
+/// Reads a job's backfill subtasks.
+///
+/// # Errors
+///
+/// Fails if the read fails or the record is corrupt.
 pub async fn shares(snapshot: &Snapshot, id: JobId) -> Result<Shares> {
     Ok(of_job(snapshot, SHARES_PREFIX, id).await?.unwrap_or_default())
 }
@@ -464,13 +630,21 @@ async fn of_job<T: DeserializeOwned>(snapshot: &Snapshot, prefix: &[u8], id: Job
     snapshot.get(&key).await?.map(|value| decode(&key, &value)).transpose()
 }
 
-/// The records of all jobs, the newest first.
+/// Reads all job records, newest first.
+///
+/// # Errors
+///
+/// Fails if the scan fails or a record is corrupt.
 pub async fn jobs(snapshot: &Snapshot) -> Result<Vec<Job>> {
     let pairs = snapshot.scan(KeyRange::prefix(JOB_PREFIX), ScanOptions::default()).collect().await?;
     pairs.iter().rev().map(|pair| decode(&pair.key, &pair.value)).collect()
 }
 
-/// The ids of all jobs, the oldest first.
+/// Reads all job IDs, oldest first.
+///
+/// # Errors
+///
+/// Fails if the scan fails.
 pub async fn job_ids(snapshot: &Snapshot) -> Result<Vec<JobId>> {
     let options = ScanOptions { key_only: true, ..ScanOptions::default() };
     let pairs = snapshot.scan(KeyRange::prefix(JOB_PREFIX), options).collect().await?;
@@ -478,7 +652,11 @@ pub async fn job_ids(snapshot: &Snapshot) -> Result<Vec<JobId>> {
     Ok(pairs.iter().filter_map(|pair| id(&pair.key)).collect())
 }
 
-/// Tables dropped and not yet removed.
+/// Reads the dropped tables and indexes whose data has not been deleted yet.
+///
+/// # Errors
+///
+/// Fails if the scan fails or a record is corrupt.
 pub async fn dropped_tables(snapshot: &Snapshot) -> Result<Vec<DroppedTable>> {
     let pairs = snapshot.scan(KeyRange::prefix(DROPPED_PREFIX), ScanOptions::default()).collect().await?;
     pairs.iter().map(|pair| decode(&pair.key, &pair.value)).collect()

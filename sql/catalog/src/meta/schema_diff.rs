@@ -1,4 +1,4 @@
-//! What each of the last schema versions has changed, so that a server learns of a change without reading the whole catalog.
+//! Schema diffs: the records changed by each recent schema version, so that servers can reload incrementally.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,21 +10,21 @@ use crate::meta;
 use crate::model::{Change, DatabaseId, InfoSchema, TableId};
 use rutile_error::Result;
 
-/// So many versions can be told apart: whoever is further behind reads everything.
+/// Number of schema diffs retained. A server that is further behind does a full reload.
 pub const VERSIONS_MAX: i64 = 256;
 
-/// The records that a version has written or deleted.
+/// The records written or deleted by one schema version.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Touched {
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     databases: BTreeSet<i64>,
-    /// By database and table.
+    /// Pairs of database ID and table ID.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     tables: BTreeSet<(i64, i64)>,
 }
 
 impl Touched {
-    /// What these changes write or delete; tables go with their database.
+    /// Collects the records that `changes` write or delete. Tables of a dropped database are implied.
     pub fn by(changes: &[Change]) -> Touched {
         let mut touched = Touched::default();
         for change in changes {
@@ -48,7 +48,12 @@ impl Touched {
     }
 }
 
-/// The changes that lead from a schema to the newest one in a snapshot, and its version; `None` if it is too old.
+/// Returns the latest version in `snapshot` and the changes that lead to it from `cached`, or `None` if
+/// `cached` is too old.
+///
+/// # Errors
+///
+/// Fails if the catalog records cannot be read or decoded.
 pub async fn since(known: &InfoSchema, snapshot: &Snapshot) -> Result<Option<(i64, Vec<Change>)>> {
     let newest = meta::newest_version(snapshot).await?;
     let behind = newest - known.version();
@@ -74,7 +79,7 @@ pub async fn since(known: &InfoSchema, snapshot: &Snapshot) -> Result<Option<(i6
             None => gone.push(Change::ForgetTable(database, id)),
         }
     }
-    // A name may have gone from one to another.
+    // Apply removals first, because a name may have moved from one object to another.
     gone.extend(there);
     Ok(Some((newest, gone)))
 }

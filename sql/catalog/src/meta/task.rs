@@ -1,4 +1,4 @@
-//! How far backups, restores and imports are, and how the last ones ended: `mtask` id → [`Task`] as JSON.
+//! Progress and history of backups, restores and imports, stored as JSON under the key `mtask` + ID.
 
 use rutile_client::Client;
 use rutile_net::now_ms;
@@ -9,21 +9,21 @@ use rutile_error::Result;
 
 const PREFIX: &[u8] = b"mtask";
 const KEPT: usize = 100;
-/// Who does not tell of a task for so long is gone.
+/// A task that has not reported progress for this long counts as interrupted.
 const SILENCE_MS: u64 = 30_000;
 
-/// Long work that is no change of the schema.
+/// A long-running task other than a DDL job.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Task {
     pub id: u64,
     pub kind: String,
     pub subject: String,
     pub done: u64,
-    /// In the same unit; may be a guess.
+    /// Total work in the same unit as `done`. May be an estimate.
     pub total: u64,
     pub begun_ms: u64,
     pub noted_ms: u64,
-    /// `done`, or why not.
+    /// `done` on success, otherwise the reason for failure. `None` while the task has not ended.
     pub end: Option<String>,
 }
 
@@ -32,17 +32,25 @@ fn key(id: u64) -> Vec<u8> {
 }
 
 impl Task {
-    /// The end of one that went well.
+    /// The value of `end` for a successful task.
     pub const DONE: &str = "done";
 
-    /// The newest first.
+    /// Lists the tasks, most recently updated first.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the scan fails or a record is corrupt.
     pub async fn list(client: &Client) -> Result<Vec<Task>> {
         let mut tasks: Vec<Task> = meta::all(client, PREFIX).await?;
         tasks.sort_by_key(|task| std::cmp::Reverse(task.noted_ms));
         Ok(tasks)
     }
 
-    /// Tells everybody.
+    /// Saves the task's progress. Saving a new task also prunes the oldest records.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the record cannot be written.
     pub async fn note(&mut self, client: &Client) -> Result<()> {
         self.noted_ms = now_ms();
         meta::update(client, &key(self.id), |known: Option<Task>| {
@@ -62,10 +70,12 @@ impl Task {
         self.end.is_none() && now_ms() < self.noted_ms + SILENCE_MS
     }
 
+    /// Returns the final state, `running` or `interrupted`.
     pub fn state(&self) -> &str {
         self.end.as_deref().unwrap_or(if self.runs() { "running" } else { "interrupted" })
     }
 
+    /// Returns the progress in percent. Only a successful task reports 100.
     pub fn percent(&self) -> u64 {
         if self.state() == Task::DONE {
             100
@@ -74,6 +84,7 @@ impl Task {
         }
     }
 
+    /// Estimates the remaining time of a running task from its average rate.
     pub fn seconds_left(&self) -> Option<u64> {
         let seconds = self.noted_ms.saturating_sub(self.begun_ms) as f64 / 1e3;
         (self.runs() && self.done > 0)

@@ -1,4 +1,4 @@
-//! Plan bindings: hints that a statement gets although it does not say them.
+//! Plan bindings: optimizer hints applied to matching statements without changing their text.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,29 +8,33 @@ use rutile_parser::ParseOptions;
 use rutile_parser::digest;
 use rutile_parser::text::rehint::{with_hints_of, without_hints};
 
-/// One statement, in one database, and the hints it gets.
+/// A binding of hints to one statement digest in one database.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Binding {
-    /// The database in which the statement's names are looked up.
+    /// The default database of the statement.
     pub database: String,
-    /// The statement without values and hints, and its digest.
+    /// The normalized statement, without literals and hints.
     pub original: String,
     pub digest: [u8; 32],
-    /// The same statement with hints.
+    /// The statement with hints.
     pub hinted: String,
     pub enabled: bool,
     pub created_ms: i64,
     pub updated_ms: i64,
 }
 
-/// All of a scope.
+/// All bindings of one scope (global or session).
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Bindings {
     pub all: Vec<Binding>,
 }
 
 impl Binding {
-    /// `original` and `hinted` must be the same but for hints and values.
+    /// Creates a binding. `original` and `hinted` may differ only in hints and literals.
+    ///
+    /// # Errors
+    ///
+    /// Returns error 1105 if the statements differ otherwise, or fails if one cannot be parsed.
     pub fn new(
         database: &str,
         original: Option<&str>,
@@ -59,13 +63,13 @@ impl Binding {
     }
 }
 
-/// What bindings know a text by.
+/// Returns the digest used to match bindings: that of the statement without its hints.
 pub fn plain_digest(sql: &str, options: ParseOptions) -> [u8; 32] {
     Digest::of(&without_hints(sql.as_bytes(), options), options).hash()
 }
 
 impl Bindings {
-    /// Adds one, in place of another of the same statement.
+    /// Adds a binding, replacing any existing binding for the same statement.
     pub fn put(&mut self, mut binding: Binding) {
         match self.all.iter_mut().find(|known| known.is_for(&binding.database, &binding.digest)) {
             Some(known) => {
@@ -76,7 +80,8 @@ impl Bindings {
         }
     }
 
-    /// Changes or (`None`) removes those of a digest, in this database or, without one, in any; answers how many there were.
+    /// Enables, disables or (with `None`) removes the bindings of a digest in `database`, or in all databases
+    /// if it is `None`. Returns the number of matching bindings.
     pub fn change(&mut self, database: Option<&str>, digest: &[u8; 32], enabled: Option<bool>) -> usize {
         let is_meant = |known: &Binding| match database {
             Some(database) => known.is_for(database, digest),
@@ -92,7 +97,7 @@ impl Bindings {
         count
     }
 
-    /// The text with the hints that are bound to it.
+    /// Returns the statement text with the bound hints, or `None` if no enabled binding matches.
     pub fn apply(&self, sql: &[u8], database: &str, options: ParseOptions) -> Option<Vec<u8>> {
         if self.all.is_empty() {
             return None;

@@ -1,13 +1,14 @@
-//! MySQL's storage engines. A table keeps the name of the one it was made with; all are stored alike.
+//! MySQL storage engine names. A table records the engine it was created with, but all tables are stored the
+//! same way.
 
 use super::TableInfo;
 
-/// The engine of a table that names none.
+/// The default engine.
 pub const INNODB: &str = "InnoDB";
-/// Among the table's options, where another engine stands.
+/// Name of the table option that holds a non-default engine.
 pub const OPTION: &str = "ENGINE";
 
-/// The name of an engine as MySQL shows it.
+/// Returns the canonical spelling of an engine name, or `None` if it is unknown.
 pub fn named(name: &str) -> Option<&'static str> {
     const NAMES: [&str; 8] =
         ["ARCHIVE", "BLACKHOLE", "CSV", INNODB, "MEMORY", "MERGE", "MRG_MYISAM", "MyISAM"];
@@ -17,12 +18,12 @@ pub fn named(name: &str) -> Option<&'static str> {
 }
 
 impl TableInfo {
-    /// The engine that SHOW CREATE TABLE names.
+    /// Returns the engine shown by SHOW CREATE TABLE.
     pub fn engine(&self) -> &str {
         self.options.iter().find(|(name, _)| name == OPTION).map_or(INNODB, |(_, engine)| engine)
     }
 
-    /// Other engines than InnoDB take foreign keys for indexes.
+    /// Returns whether the engine supports foreign keys. Engines other than InnoDB only create the index.
     pub fn has_foreign_keys(&self) -> bool {
         self.engine() == INNODB
     }

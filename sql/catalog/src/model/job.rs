@@ -1,7 +1,8 @@
-//! Jobs: changes of the schema as records in the store. Whoever looks can follow one, and any server can go on with it.
+//! Persistent DDL job records. Any server can observe a job or resume it.
 //!
-//! A record is written in the transactions that change the tables it is about, so both always say the same. What it has done within a
-//! step ([`JobProgress`]) and what people ask of it ([`Wish`]) have keys of their own: each is written by one side only.
+//! A job record is written in the same transactions that change its tables, so the two are always consistent.
+//! Progress within a step ([`JobProgress`]) and control requests ([`ControlRequest`]) have separate keys, so
+//! that each key has a single writer.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,34 +13,34 @@ use serde::{Deserialize, Serialize};
 use super::{IndexId, SchemaState, TableId, TableInfo};
 use rutile_error::Error;
 
-/// A job: the schema version that began it.
+/// A job ID: the schema version that created the job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct JobId(pub i64);
 
-/// How a job stands.
+/// The state of a DDL job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum JobState {
-    /// Another change of its table comes first.
+    /// Waiting for another change to the same table.
     Queueing,
     Running,
     Paused,
-    /// What it has done is being undone.
+    /// The job's changes are being rolled back.
     RollingBack,
     Done,
-    /// Undone, as somebody asked for it.
+    /// Rolled back because the user cancelled it.
     Cancelled,
-    /// Undone, as it failed.
+    /// Rolled back because it failed.
     RolledBack,
 }
 
 impl JobState {
-    /// Whether nothing more happens.
+    /// Returns whether the state is final.
     pub fn is_over(self) -> bool {
         matches!(self, JobState::Done | JobState::Cancelled | JobState::RolledBack)
     }
 
-    /// As ADMIN SHOW DDL JOBS prints it.
+    /// Returns the name shown by ADMIN SHOW DDL JOBS.
     pub fn name(self) -> &'static str {
         match self {
             JobState::Queueing => "queueing",
@@ -53,54 +54,54 @@ impl JobState {
     }
 }
 
-/// A change of the schema.
+/// A DDL job.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Job {
     pub id: JobId,
     pub statement: String,
-    /// `add index`
+    /// Job type, such as `add index`.
     pub kind: String,
     pub database_id: i64,
     pub database: String,
     pub table: String,
     pub table_id: TableId,
-    /// The server that carries it out.
+    /// ID of the server that owns the job.
     pub server: u64,
     pub state: JobState,
-    /// Where what is added or dropped stands.
+    /// Schema state of the object being added or dropped.
     pub schema_state: SchemaState,
-    /// When it is over; [`JobProgress`] has them before.
+    /// Rows processed, set when the job finishes. Until then the count is in [`JobProgress`].
     pub rows_done: u64,
-    /// Milliseconds since 1970, UTC.
+    /// Milliseconds since the Unix epoch.
     pub created_ms: i64,
     pub ended_ms: Option<i64>,
-    /// Why it failed.
+    /// The error that made the job fail.
     pub error: Option<JobError>,
-    /// What is to be done; nothing once it is over.
+    /// The change to perform; `None` once the job has finished.
     pub work: Option<Arc<Work>>,
 }
 
-/// How far a job is, for people.
+/// The progress of a job, for display.
 pub struct Advance {
-    /// Rows.
+    /// Rows processed.
     pub done: u64,
     pub percent: Option<u64>,
     /// Rows per second.
     pub rate: Option<f64>,
-    /// Seconds.
+    /// Estimated remaining time in seconds.
     pub left: Option<u64>,
 }
 
 impl Job {
-    /// Whether both records have the same server at the same step.
+    /// Returns whether both records have the same owner and are at the same step.
     pub fn is_level_with(&self, other: &Job) -> bool {
         let step = |job: &Job| job.work.as_ref().map(|work| (work.since, work.target.physical_ids()));
         self.server == other.server && step(self) == step(other)
     }
 
-    /// By what was noted last.
+    /// Computes the progress report from the last recorded progress.
     pub fn advance(&self, progress: Option<&JobProgress>) -> Advance {
-        // What is known of another stage's rows tells nothing of this one.
+        // Progress recorded for another stage does not apply to this one.
         let stage = self.work.as_ref().map(|work| work.stage);
         let progress = progress.filter(|progress| Some(progress.stage) == stage);
         let (done, estimated) =
@@ -116,7 +117,7 @@ impl Job {
     }
 }
 
-/// An error as others are told it.
+/// A job's error in persistent form.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobError {
     pub code: u16,
@@ -125,126 +126,129 @@ pub struct JobError {
 }
 
 impl JobError {
-    /// What is kept of an error.
+    /// Captures the code, SQLSTATE and message of an error.
     pub fn of(error: &Error) -> JobError {
         JobError { code: error.code(), state: error.sql_state().to_owned(), message: error.to_string() }
     }
 }
 
-/// How MySQL goes about a change, the cheapest way first.
+/// The ALTER TABLE algorithm that MySQL would use, cheapest first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Way {
-    /// Only the description changes.
+    /// Only metadata changes.
     Instant,
-    /// Rows stay, or are stored anew unnoticed.
+    /// Rows are left in place or rebuilt without being counted as affected.
     Inplace,
     /// Rows are copied one by one, and counted as affected.
     Copy,
 }
 
-/// From which definition of a table to which a job leads, and how far it is.
+/// The old and target definitions of a job's table, and the current stage of the change.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Work {
     pub old: Arc<TableInfo>,
-    /// With the name it will have. Foreign keys that are added are write-only here.
+    /// The target definition under its final name. Added foreign keys are in the write-only state.
     pub target: Arc<TableInfo>,
     /// The database of the target.
     pub database: String,
-    /// Rows are stored anew, under the target's id.
+    /// Whether the table is rebuilt under the target's ID.
     pub anew: bool,
-    /// There are so many rows that others go on with the old table meanwhile.
+    /// Whether the rebuild is online: the table is large, so the old table stays writable meanwhile.
     #[serde(default)]
     pub in_use: bool,
     pub way: Way,
     pub stage: Stage,
-    /// The schema version that brought it there: nobody is to know the table as it was before.
+    /// The schema version that entered this stage. Older definitions must be out of use before the job
+    /// continues.
     pub since: i64,
     pub settings: JobSettings,
 }
 
-/// The stages of a change, in order; those that change nothing for a table are left out.
+/// The stages of a DDL job, in order. Stages that do not apply to a change are skipped.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Stage {
-    /// Nothing is changed yet.
+    /// Nothing has changed yet.
     #[default]
     Begun,
-    /// Added indexes lose entries and gain none; added columns are written and cannot be named.
+    /// Added indexes are delete-only. Added columns are written but not visible.
     DeleteOnly,
-    /// Added indexes are written, and filled from the rows there were before.
+    /// Added indexes are maintained by writes and backfilled from existing rows.
     WriteOnly,
-    /// The rows of the old table are stored anew while it is in use.
+    /// The table is being rebuilt online.
     Copying,
-    /// Nobody writes to the old table while its rows are stored anew, or the last of them are.
+    /// Writes to the old table are blocked during an offline rebuild or the final catch-up of an online
+    /// rebuild.
     Frozen,
-    /// Added foreign keys are heeded, and the rows there were before are judged.
+    /// Added foreign keys are enforced for writes, and existing rows are being validated.
     Judged,
-    /// The target is public; what it has no more is still written, for those who read the table as it was.
+    /// The target is public. Dropped objects are still maintained for readers of the old definition.
     Public,
-    /// Dropped indexes lose entries and gain none.
+    /// Dropped indexes are delete-only.
     Leaving,
-    /// The table is the target.
+    /// The table has the target definition.
     Done,
 }
 
-/// What of a session's variables decides how values are computed.
+/// The session variables that affect how a job computes values.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct JobSettings {
     pub sql_mode: u64,
     pub time_zone: String,
     pub now_micros: i64,
-    /// By id.
+    /// Collation ID.
     pub collation: u16,
     pub div_precision_increment: u8,
     pub default_week_format: u8,
     pub time_names: String,
     pub foreign_key_checks: bool,
-    /// How long each step waits for those who use the table as it was.
+    /// How long each step waits for metadata locks on the old definition.
     pub wait_ms: u64,
     pub memory_quota_bytes: usize,
 }
 
-/// How far a job is within its stage.
+/// The progress of a job within its current stage.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct JobProgress {
-    /// The stage that it is about.
+    /// The stage that this progress applies to.
     pub stage: Stage,
     pub rows_done: u64,
-    /// Of them, those of finished ranges.
+    /// The part of `rows_done` that belongs to finished ranges.
     pub rows_finished: u64,
     pub rows_estimated: u64,
-    /// Rows per second lately.
+    /// Recent throughput in rows per second.
     pub rows_per_s: f64,
-    /// Where nothing is left to be done, in hexadecimal: from a key up to another one.
+    /// Finished key ranges, as hexadecimal start and end keys.
     pub finished: Vec<(String, String)>,
-    /// Where ranges have to fit together.
+    /// The checkpoint, for stages whose ranges must be mutually consistent.
     #[serde(default)]
     pub anchor: Option<Anchor>,
 }
 
-/// The timestamp that all ranges of a stage are read at and stored at, whoever does it, and what came of the finished ones.
+/// A backfill checkpoint: the timestamp at which all ranges of a stage are read and written, even across
+/// failover, and the totals of the finished ranges.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Anchor {
-    /// The first id that is filled: nothing of this is true of another one.
+    /// The first physical table ID being filled. The checkpoint is invalid for any other target.
     pub into: TableId,
-    /// What is stored is as the rows were then.
+    /// The snapshot timestamp that the backfilled data reflects.
     pub at: u64,
-    /// What was written up to this timestamp is being brought, and may be there in part.
+    /// Changes up to this timestamp are being applied and may be partially present.
     pub bringing: Option<u64>,
-    /// Copied rows.
+    /// Number of rows copied.
     pub rows: i64,
-    /// The largest AUTO_INCREMENT value of them.
+    /// Largest AUTO_INCREMENT value among the copied rows.
     pub last_auto_id: u64,
-    /// Entries of unique indexes, by the id that they are under.
+    /// Number of entries per unique index, keyed by the ID that they are stored under.
     pub entries: BTreeMap<i64, u64>,
 }
 
 impl JobProgress {
-    /// The ranges as they are stored.
+    /// Encodes key ranges for [`JobProgress::finished`].
     pub fn encode_ranges(ranges: &[KeyRange]) -> Vec<(String, String)> {
         ranges.iter().map(|range| (hex::encode(&range.start), hex::encode(&range.end))).collect()
     }
 
-    /// The ranges of [`JobProgress::finished`].
+    /// Decodes the ranges of [`JobProgress::finished`].
     pub fn ranges(&self) -> Vec<KeyRange> {
         let decoded = self
             .finished
@@ -254,34 +258,34 @@ impl JobProgress {
     }
 }
 
-/// What other servers do for a job, by their ids.
+/// The subtasks of a distributed backfill, by server ID.
 pub type Shares = BTreeMap<u64, Share>;
 
-/// Rows whose entries another server than the job's fills in.
+/// A row range whose index entries are backfilled by a server other than the job owner.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Share {
     /// The table or partition.
     pub table: TableId,
     pub indexes: Vec<IndexId>,
-    /// From a key up to another one.
+    /// Start and end key of the rows.
     pub rows: (Vec<u8>, Vec<u8>),
-    /// The timestamp at which they are read and their entries committed.
+    /// The timestamp at which the rows are read and their entries are committed.
     pub at: u64,
-    /// Once it is done.
+    /// The result, once the subtask has finished.
     pub filled: Option<Filled>,
 }
 
-/// What came of a range of rows.
+/// The result of backfilling a row range.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Filled {
     pub rows: u64,
-    /// Those of unique indexes.
+    /// Number of unique index entries written.
     pub entries: u64,
-    /// Always set in a share: servers of release 0.1 leave a check out without it.
+    /// Always set in a subtask, because release 0.1 servers skip a check without it.
     pub overlapped: bool,
 }
 
-/// What people ask of a job: its server looks for it again and again.
+/// A user's request to cancel or pause a job. The job owner polls for it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Wish {
     Cancel,

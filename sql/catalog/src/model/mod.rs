@@ -1,7 +1,7 @@
-//! What the catalog knows of databases, tables, columns and indexes, and one immutable snapshot of it all.
+//! The catalog model: metadata of databases, tables, columns and indexes.
 //!
-//! A statement takes one [`InfoSchema`] and resolves every name in it, so it never sees half of a schema change. Names
-//! keep the case they were created with and are looked up without regard to it.
+//! A statement resolves all names in one immutable [`InfoSchema`] snapshot, so it never sees a partial schema
+//! change. Names preserve the case they were created with and are looked up case-insensitively.
 
 pub mod binding;
 pub mod engine;
@@ -40,36 +40,37 @@ macro_rules! ids {
 }
 
 ids! {
-    /// A database. Tables and databases draw from one sequence of ids.
+    /// A database ID. Databases and tables share one ID sequence.
     DatabaseId,
-    /// A table; TRUNCATE gives it a new one. Ids of in-memory system tables are negative.
+    /// A table ID. TRUNCATE assigns a new one. In-memory system tables have negative IDs.
     TableId,
-    /// A column, unique within its table for ever.
+    /// A column ID, never reused within its table.
     ColumnId,
-    /// An index, unique within its table for ever.
+    /// An index ID, never reused within its table.
     IndexId,
 }
 
 impl TableId {
-    /// From here on ids are of temporary tables, which only one session knows.
+    /// The first ID of session temporary tables.
     pub const FIRST_TEMPORARY: TableId = TableId(1 << 62);
 
-    /// Whether it is a temporary table's.
+    /// Returns whether this is the ID of a temporary table.
     pub fn is_temporary(self) -> bool {
         self >= Self::FIRST_TEMPORARY
     }
 }
 
-/// Where a column or index stands in an online change: each state is compatible with its neighbours on other servers.
+/// The state of a column or index in an online schema change (as in F1). Adjacent states can coexist on
+/// different servers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 pub enum SchemaState {
     /// Invisible to every statement.
     Absent,
-    /// Deletes and updates remove its entries; nothing adds any.
+    /// Deletes and updates remove its entries, but no entries are added.
     DeleteOnly,
     /// Writes maintain it; reads do not see it.
     WriteOnly,
-    /// As write-only, while older rows are being filled in.
+    /// Write-only while existing rows are being backfilled.
     WriteReorganization,
     /// Readable.
     #[default]
@@ -101,14 +102,14 @@ pub struct DatabaseInfo {
     pub collation: Collation,
 }
 
-/// What kind of table a name stands for.
+/// The kind of a table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum TableKind {
     #[default]
     Base,
-    /// Computed when read, such as those of information_schema.
+    /// An in-memory table computed on read, as in `information_schema`.
     System,
-    /// A query under a name; [`TableInfo::view`] has it.
+    /// A view, defined by [`TableInfo::view`].
     View,
 }
 
@@ -140,99 +141,100 @@ pub struct TableInfo {
     pub id: TableId,
     pub name: String,
     pub kind: TableKind,
-    /// In the order of definition. An offset always means a position in this list.
+    /// Columns in definition order. A column offset is a position in this list.
     pub columns: Vec<ColumnInfo>,
-    /// The primary key first if there is one, also when it is the integer handle.
+    /// Indexes, starting with the primary key if there is one, even if it is the integer handle.
     pub indexes: Vec<Arc<IndexInfo>>,
     pub handle: HandleKind,
     pub collation: Collation,
     pub comment: String,
-    /// What `AUTO_INCREMENT = n` asked for; the next value itself is in the KV store.
+    /// The value of the `AUTO_INCREMENT = n` option. The counter itself is in the KV store.
     pub auto_increment: u64,
     pub checks: Vec<CheckInfo>,
     pub foreign_keys: Vec<ForeignKeyInfo>,
-    /// Options that change nothing here and that SHOW CREATE TABLE repeats, such as `ROW_FORMAT`.
+    /// Options that have no effect but are shown by SHOW CREATE TABLE, such as `ROW_FORMAT`.
     pub options: Vec<(String, String)>,
-    /// What a view shows; its columns are those of that query.
+    /// The view definition. The table's columns are those of the view's query.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub view: Option<Arc<ViewInfo>>,
-    /// How its rows are divided; without it they are under the table's own id.
+    /// The partitioning. Without it, rows are stored under the table's own ID.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub partitioning: Option<Partitioning>,
     pub next_column_id: ColumnId,
     pub next_index_id: IndexId,
-    /// Milliseconds since 1970, UTC.
+    /// Milliseconds since the Unix epoch.
     pub create_time_ms: i64,
-    /// The schema version that last changed it.
+    /// The schema version that last changed the table.
     pub version: i64,
-    /// A change of several steps is going on.
+    /// The multi-step change in progress, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub change: Option<TableChange>,
-    /// LOCK TABLES of sessions.
+    /// Locks held through LOCK TABLES.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub locks: Vec<TableLock>,
 }
 
-/// A session that has locked tables.
+/// The identity of a session that holds table locks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LockHolder {
-    /// The server it is at. When that one's lease is over, others take the lock away.
+    /// The session's server. Other servers release the lock when this server's lease expires.
     pub server: u64,
-    /// Tells the holders of one server apart.
+    /// Distinguishes lock holders on the same server.
     pub job: u64,
 }
 
-/// A session's lock of a table.
+/// A table lock held by a session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TableLock {
     pub holder: LockHolder,
-    /// What others may still do.
+    /// The access that remains for other sessions.
     pub leaves: Access,
 }
 
-/// A change of a table in several steps: one at a time, carried out by one server.
+/// A multi-step change of a table. A table has at most one, run by one server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TableChange {
-    /// The server that carries it out.
+    /// The server that runs the change.
     pub server: u64,
-    /// A job's id, or what tells the changes of one server apart.
+    /// The job ID, or a number unique within the server if the change has no job record.
     pub job: u64,
-    /// There is a record of the job: when the server is gone another one goes on with it. Without one others undo the change.
+    /// Whether the change has a job record. If its server dies, a recorded change is resumed by another
+    /// server; an unrecorded change is rolled back.
     #[serde(default)]
     pub recorded: bool,
-    /// What statements that come now may do with the table.
+    /// The access allowed to new statements.
     pub access: Access,
-    /// The table itself is being made.
+    /// Whether the change creates the table.
     #[serde(default)]
     pub creates: bool,
 }
 
 impl TableChange {
-    /// Whether both are the same change, whatever its step.
+    /// Returns whether both are the same change, regardless of the step.
     pub fn is(&self, other: TableChange) -> bool {
         (self.server, self.job, self.recorded) == (other.server, other.job, other.recorded)
     }
 }
 
-/// What statements may do with a table that is being changed or locked; what is refused waits.
+/// The access allowed to a table that is being changed or is locked. Statements that need more access wait.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Access {
     All,
-    /// Whether the table has rows decides how it is changed.
+    /// Read-only, for example while a change depends on whether the table has rows.
     Read,
-    /// The table is about to go.
+    /// No access, for example because the table is about to be dropped.
     None,
 }
 
 impl TableInfo {
-    /// What statements of this session may do with the table now.
+    /// Returns the access that `session` currently has to the table.
     pub fn access(&self, session: Option<LockHolder>) -> Access {
         let of_others = self.locks.iter().filter(|lock| Some(lock.holder) != session).map(|lock| lock.leaves);
         let of_change = self.change.map(|change| change.access);
         of_others.chain(of_change).max().unwrap_or(Access::All)
     }
 
-    /// The table without some of its locks.
+    /// Returns a copy of the table without the locks that match `is_released`.
     #[must_use]
     pub fn without_locks(&self, gone: impl Fn(&TableLock) -> bool) -> TableInfo {
         let mut table = self.clone();
@@ -240,12 +242,13 @@ impl TableInfo {
         table
     }
 
-    /// Whether another session has it locked, so that it must not be changed.
+    /// Returns whether another session holds a lock on the table, which blocks schema changes.
     pub fn is_locked_by_others(&self, session: Option<LockHolder>) -> bool {
         self.locks.iter().any(|lock| Some(lock.holder) != session)
     }
 
-    /// The offset of the column with this name: the public one, if a change replaces one by another.
+    /// Returns the offset of the column with this name. Prefers the public column if a schema change is
+    /// replacing it.
     pub fn column_offset(&self, name: &str) -> Option<usize> {
         let named = self.columns.iter().enumerate().filter(|(_, column)| {
             !column.hidden && (column.name.eq_ignore_ascii_case(name) || lower_eq(&column.name, name))
@@ -260,22 +263,23 @@ impl TableInfo {
         column.state.is_public().then_some((offset, column))
     }
 
-    /// Columns with values for whoever reads the table, with their offsets: the public ones, and those behind key parts.
+    /// Returns the readable columns and their offsets: all public columns, including the hidden columns of
+    /// functional key parts.
     pub fn read_columns(&self) -> impl Iterator<Item = (usize, &ColumnInfo)> {
         self.columns.iter().enumerate().filter(|(_, column)| column.state.is_public())
     }
 
-    /// Columns that statements can name, with their offsets, invisible ones included.
+    /// Returns the columns that statements can reference and their offsets, including invisible columns.
     pub fn public_columns(&self) -> impl Iterator<Item = (usize, &ColumnInfo)> {
         self.read_columns().filter(|(_, column)| !column.hidden)
     }
 
-    /// The columns `SELECT *` and an INSERT without a list mean.
+    /// Returns the columns used by `SELECT *` and by INSERT without a column list.
     pub fn visible_columns(&self) -> impl Iterator<Item = (usize, &ColumnInfo)> {
         self.public_columns().filter(|(_, column)| !column.invisible)
     }
 
-    /// The index with this name: the public one, if a change replaces one by another.
+    /// Returns the index with this name. Prefers the public index if a schema change is replacing it.
     pub fn index(&self, name: &str) -> Option<&Arc<IndexInfo>> {
         let is_named =
             |index: &&Arc<IndexInfo>| index.name.eq_ignore_ascii_case(name) || lower_eq(&index.name, name);
@@ -287,7 +291,7 @@ impl TableInfo {
         self.indexes.iter().find(|index| index.primary)
     }
 
-    /// The unique key that has these columns in this order and no others.
+    /// Returns the unique index on exactly these columns, in this order.
     pub fn unique_key_of(&self, columns: &[ColumnId]) -> Option<&Arc<IndexInfo>> {
         let is_it = |index: &&Arc<IndexInfo>| {
             index.unique && index.columns.len() == columns.len() && index.begins_with(columns)
@@ -300,7 +304,7 @@ impl TableInfo {
         index.primary && self.handle != HandleKind::Hidden
     }
 
-    /// What undoes a change that left the definition as it was.
+    /// Returns the change that rolls back a table change that has not modified the definition.
     pub fn undo_change(&self, database: DatabaseId) -> Change {
         match self.change.is_some_and(|change| change.creates) {
             true => Change::DropTable(database, self.id),
@@ -308,7 +312,8 @@ impl TableInfo {
         }
     }
 
-    /// Whether rows are computed or judged by expressions when they are written.
+    /// Returns whether writes evaluate per-row expressions: partitioning, CHECK constraints or generated
+    /// columns.
     pub fn has_row_rules(&self) -> bool {
         self.partitioning.is_some()
             || self.checks.iter().any(|check| check.enforced)
@@ -336,20 +341,21 @@ pub struct ColumnInfo {
     pub generated: Option<GeneratedColumn>,
     pub comment: String,
     pub invisible: bool,
-    /// It has the values of an index's key part that is an expression, and no name for statements.
+    /// Whether this is the hidden column of a functional key part, which statements cannot reference.
     #[serde(default)]
     pub hidden: bool,
-    /// It holds JSON arrays of such values, for a key part that has an entry for each element.
+    /// The element type, if the column holds the JSON arrays of a multi-valued key part.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub elements: Option<FieldType>,
-    /// A character set or collation was written for it: SHOW CREATE TABLE repeats it even if it is the table's.
+    /// Whether a character set or collation was declared. SHOW CREATE TABLE then shows it even if it matches
+    /// the table's.
     #[serde(default)]
     pub explicit_collation: bool,
     pub state: SchemaState,
 }
 
 impl ColumnInfo {
-    /// What plans call it: its name, or the expression of a key part.
+    /// Returns the name used in plans: the column name, or the expression of a functional key part.
     pub fn label(&self) -> &str {
         match &self.generated {
             Some(generated) if self.hidden => &generated.expr,
@@ -357,35 +363,35 @@ impl ColumnInfo {
         }
     }
 
-    /// The type of its values in an index.
+    /// Returns the type of the column's values in an index.
     pub fn key_type(&self) -> &FieldType {
         self.elements.as_ref().unwrap_or(&self.ty)
     }
 
-    /// Whether it is a generated column without STORED. Its values are stored all the same.
+    /// Returns whether this is a VIRTUAL generated column. Its values are stored nevertheless.
     pub fn is_virtual(&self) -> bool {
         self.generated.as_ref().is_some_and(|generated| !generated.stored)
     }
 }
 
-/// What a column gets when an INSERT does not name it.
+/// The default value of a column.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ColumnDefault {
-    /// No default: an error in strict mode, the type's implicit default otherwise. A column that may be NULL gets there by
-    /// DROP DEFAULT only.
+    /// No default: an error in strict mode, otherwise the type's implicit default. A nullable column reaches
+    /// this state only through DROP DEFAULT.
     None,
     Null,
-    /// A constant in the form SELECT would print it: UTF-8, whatever the column's character set is, but bytes for BIT and binary types.
-    /// Convert it to the column's type.
+    /// A constant as SELECT would print it: UTF-8 regardless of the column's character set, or raw bytes for
+    /// BIT and binary types. It must be converted to the column's type before use.
     Value(Vec<u8>),
-    /// `CURRENT_TIMESTAMP` with the column's own fractional digits.
+    /// `CURRENT_TIMESTAMP` with the column's fractional-second precision.
     CurrentTimestamp,
     /// `DEFAULT (expression)`: its source text without the outer parentheses.
     Expr(String),
 }
 
 impl ColumnDefault {
-    /// A value of the column's type.
+    /// Creates a constant default from a value of the column's type.
     pub fn constant(value: &Datum, ty: &FieldType) -> ColumnDefault {
         ColumnDefault::Value(match ty.tp == MysqlType::Bit || ty.is_binary_string() {
             true => format::to_bytes(value, ty),
@@ -393,13 +399,13 @@ impl ColumnDefault {
         })
     }
 
-    /// What a column gets that must have a value where none is given.
+    /// Returns the implicit default of a type.
     pub fn implicit(ty: &FieldType) -> ColumnDefault {
         ColumnDefault::constant(&implicit_default(ty), ty)
     }
 }
 
-/// How a generated column is computed.
+/// The definition of a generated column.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GeneratedColumn {
     /// The expression's source text.
@@ -418,21 +424,22 @@ pub struct IndexInfo {
     pub primary: bool,
     pub invisible: bool,
     pub comment: String,
-    /// `USING …` was written: BTREE or HASH.
+    /// The declared index type (`USING BTREE` or `USING HASH`), if any.
     pub using: Option<String>,
-    /// Nobody asked for it but a foreign key: it goes when another index serves that as well.
+    /// Whether the index was created implicitly for a foreign key. It is dropped once another index can
+    /// support the key.
     #[serde(default)]
     pub generated: bool,
     pub state: SchemaState,
 }
 
 impl IndexInfo {
-    /// Whether rows have several entries, or none.
+    /// Returns whether this is a multi-valued index, in which a row has any number of entries.
     pub fn is_multi_valued(&self) -> bool {
         self.columns.iter().any(|part| part.multi)
     }
 
-    /// Whether its first columns are these, in this order.
+    /// Returns whether the index starts with these columns, in this order and without prefixes.
     pub fn begins_with(&self, columns: &[ColumnId]) -> bool {
         self.columns.len() >= columns.len()
             && !self.is_multi_valued()
@@ -443,7 +450,7 @@ impl IndexInfo {
                 .all(|(part, column)| part.column == *column && part.prefix.is_none())
     }
 
-    /// Whether a foreign key of these columns needs no other index: one that descends does not count.
+    /// Returns whether the index can support a foreign key on these columns. Descending key parts cannot.
     pub fn serves_foreign_key(&self, columns: &[ColumnId]) -> bool {
         self.begins_with(columns) && !self.columns[..columns.len()].iter().any(|part| part.desc)
     }
@@ -453,12 +460,12 @@ impl IndexInfo {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IndexColumnInfo {
     pub column: ColumnId,
-    /// Position in `TableInfo::columns`, kept in step when columns move.
+    /// Position in `TableInfo::columns`, updated when columns move.
     pub offset: usize,
-    /// Only so many characters (bytes of a binary column) are indexed.
+    /// Prefix length in characters, or in bytes for a binary column.
     pub prefix: Option<u32>,
     pub desc: bool,
-    /// The column holds arrays: a row has an entry for each element, and none if there is none.
+    /// Whether this is a multi-valued key part, with one entry per array element.
     #[serde(default)]
     pub multi: bool,
 }
@@ -472,7 +479,7 @@ pub struct CheckInfo {
     pub enforced: bool,
 }
 
-/// Whether two names are the same without regard to case beyond ASCII.
+/// Compares names case-insensitively when at least one is not ASCII.
 fn lower_eq(a: &str, b: &str) -> bool {
     (!a.is_ascii() || !b.is_ascii()) && a.to_lowercase() == b.to_lowercase()
 }

@@ -1,4 +1,4 @@
-//! Foreign keys as the catalog knows them, from the child's side and from the parent's.
+//! Foreign key metadata, with lookup from both the child and the parent table.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{ColumnId, DatabaseInfo, InfoSchema, SchemaState, TableId, TableInfo};
 
-/// A foreign key. It names its parent, which need not be there when `foreign_key_checks` was off.
+/// A foreign key. The parent is referenced by name and may not exist if `foreign_key_checks` was off.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ForeignKeyInfo {
     pub name: String,
@@ -18,18 +18,18 @@ pub struct ForeignKeyInfo {
     pub parent_columns: Vec<String>,
     pub on_delete: ReferenceAction,
     pub on_update: ReferenceAction,
-    /// Write-only while the rows that were there before are being judged.
+    /// Write-only while existing rows are being validated.
     pub state: SchemaState,
 }
 
 impl ForeignKeyInfo {
-    /// Database, table and columns of the parent.
+    /// Returns the parent's database, table and columns.
     pub fn parent_name(&self) -> (&str, &str, &[String]) {
         (&self.parent_database, &self.parent, &self.parent_columns)
     }
 }
 
-/// What becomes of a row whose parent goes.
+/// The action on child rows when their parent is deleted or updated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum ReferenceAction {
     #[default]
@@ -37,12 +37,12 @@ pub enum ReferenceAction {
     Restrict,
     Cascade,
     SetNull,
-    /// Refuses, as InnoDB does.
+    /// Treated as RESTRICT, as in InnoDB.
     SetDefault,
 }
 
 impl ReferenceAction {
-    /// As it is written.
+    /// Returns the SQL keywords of the action.
     pub fn name(self) -> &'static str {
         match self {
             ReferenceAction::NoAction => "NO ACTION",
@@ -59,19 +59,19 @@ impl ReferenceAction {
 pub struct Referrer {
     pub database: Arc<DatabaseInfo>,
     pub table: Arc<TableInfo>,
-    /// Its place in `table.foreign_keys`.
+    /// Index into `table.foreign_keys`.
     pub key: usize,
 }
 
 impl Referrer {
-    /// The key.
+    /// Returns the foreign key's definition.
     pub fn foreign_key(&self) -> &ForeignKeyInfo {
         &self.table.foreign_keys[self.key]
     }
 }
 
 impl InfoSchema {
-    /// The foreign keys that name a table, in the order of their tables and names.
+    /// Returns the foreign keys that reference a table, ordered by table and name.
     pub fn referrers(&self, parent: TableId) -> &[Referrer] {
         let referrers = self.referrers.get_or_init(|| Arc::new(self.find_referrers()));
         referrers.get(&parent).map_or(&[], Vec::as_slice)
@@ -100,7 +100,7 @@ impl InfoSchema {
         all
     }
 
-    /// The foreign keys that name a table which is not there.
+    /// Returns the foreign keys that reference a table by name, for a table that does not exist yet.
     pub fn waiting_for(&self, database: &str, table: &str) -> Vec<Referrer> {
         let names = |referrer: &Referrer| {
             let key = referrer.foreign_key();
@@ -109,7 +109,7 @@ impl InfoSchema {
         self.all_referrers().into_iter().filter(names).collect()
     }
 
-    /// The tables that foreign keys make a change of `table` read or change as well.
+    /// Returns the tables that a write to `table` may also read or modify through foreign keys.
     pub fn related(&self, table: &Arc<TableInfo>) -> Vec<Arc<TableInfo>> {
         if table.foreign_keys.is_empty() && self.referrers(table.id).is_empty() {
             return Vec::new();

@@ -1,4 +1,4 @@
-//! All definitions at one version, and the changes that lead to the next.
+//! The schema snapshot of one version, and the changes between versions.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -13,34 +13,34 @@ use crate::privilege::{Account, AccountName, AccountSet};
 /// One difference between two schema versions.
 #[derive(Debug, Clone)]
 pub enum Change {
-    /// A new database, or new options of one with the same id.
+    /// Creates a database, or updates the one with the same ID.
     PutDatabase(DatabaseInfo),
-    /// The database and its tables; their data is to be removed.
+    /// Drops a database and its tables, and schedules their data for deletion.
     DropDatabase(DatabaseId),
-    /// A new table, or a new form of one with the same id.
+    /// Creates a table, or updates the one with the same ID.
     PutTable(DatabaseId, Arc<TableInfo>),
-    /// The table; its data is to be removed.
+    /// Drops a table and schedules its data for deletion.
     DropTable(DatabaseId, TableId),
-    /// The table leaves this database but its data stays (RENAME to another one).
+    /// Removes a table from a database but retains its data, as for a RENAME to another database.
     ForgetTable(DatabaseId, TableId),
-    /// The entries of an index are to be removed.
+    /// Schedules the entries of an index for deletion.
     DropIndexData(TableId, IndexId),
-    /// Rows and entries of what did not become a table are to be removed.
+    /// Schedules the rows and index entries under a physical table ID for deletion.
     DropData(TableId),
-    /// What was dropped of a table is not to be removed: it comes back.
+    /// Cancels a scheduled deletion, because the data is being recovered or published.
     KeepData(TableId),
-    /// A new account, or a new form of one.
+    /// Creates or updates an account.
     PutAccount(Arc<Account>),
-    /// The account goes.
+    /// Drops an account.
     DropAccount(AccountName),
-    /// All bindings of plans as they are now.
+    /// Replaces all global plan bindings.
     PutBindings(Arc<Bindings>),
-    /// A job began, went on or ended.
+    /// Creates or updates a DDL job record.
     PutJob(Arc<Job>),
 }
 
 impl Change {
-    /// Whether it is about accounts, not tables.
+    /// Returns whether the change affects an account.
     pub fn is_of_account(&self) -> bool {
         matches!(self, Change::PutAccount(_) | Change::DropAccount(_))
     }
@@ -50,7 +50,7 @@ impl Change {
 #[derive(Debug, Clone)]
 pub struct DatabaseEntry {
     pub info: Arc<DatabaseInfo>,
-    /// By name in lower case, hence in the order SHOW TABLES prints.
+    /// Tables by lowercase name, which is the order of SHOW TABLES.
     pub tables: BTreeMap<String, Arc<TableInfo>>,
 }
 
@@ -60,13 +60,13 @@ pub struct InfoSchema {
     version: i64,
     databases: Arc<BTreeMap<String, DatabaseEntry>>,
     by_id: Arc<AHashMap<TableId, (Arc<DatabaseInfo>, Arc<TableInfo>)>>,
-    /// Tables of one session: they hide others of the same name, and are in no list.
+    /// The session's temporary tables. They shadow permanent tables of the same name and are never listed.
     temporary: Arc<Vec<(Arc<DatabaseInfo>, Arc<TableInfo>)>>,
-    /// Who may log in, and what they may do.
+    /// Accounts and their privileges.
     accounts: Arc<AccountSet>,
-    /// Hints of statements that do not say them.
+    /// Global plan bindings.
     bindings: Arc<Bindings>,
-    /// By parent; found when first asked for.
+    /// Foreign keys by parent table, computed on first use.
     pub(crate) referrers: OnceLock<Arc<AHashMap<TableId, Vec<Referrer>>>>,
 }
 
@@ -77,7 +77,7 @@ impl InfoSchema {
         for (info, tables) in entries {
             let info = Arc::new(info);
             let mut entry = DatabaseEntry { info: Arc::clone(&info), tables: BTreeMap::new() };
-            // `mysql` has tables that are computed and may have others.
+            // The `mysql` database has both system tables and stored tables, so merge the entries.
             let before: Option<DatabaseEntry> = databases.remove(&info.name.to_lowercase());
             let before = before.into_iter().flat_map(|entry| entry.tables.into_values());
             for table in before.chain(tables) {
@@ -89,7 +89,7 @@ impl InfoSchema {
         Self { version, databases: Arc::new(databases), by_id: Arc::new(by_id), ..Self::default() }
     }
 
-    /// This snapshot as a session sees it that has temporary tables.
+    /// Returns this snapshot overlaid with a session's temporary tables.
     pub fn with_temporary(
         &self,
         version: i64,
@@ -98,19 +98,19 @@ impl InfoSchema {
         Self { version, temporary: tables, ..self.clone() }
     }
 
-    /// The same with other accounts.
+    /// Returns this snapshot with its accounts replaced.
     #[must_use]
     pub fn with_accounts(self, accounts: Arc<AccountSet>) -> Self {
         Self { accounts, ..self }
     }
 
-    /// The same with other bindings of plans.
+    /// Returns this snapshot with its plan bindings replaced.
     #[must_use]
     pub fn with_bindings(self, bindings: Arc<Bindings>) -> Self {
         Self { bindings, ..self }
     }
 
-    /// Hints of statements that do not say them.
+    /// Returns the global plan bindings.
     pub fn bindings(&self) -> &Arc<Bindings> {
         &self.bindings
     }
@@ -170,12 +170,12 @@ impl InfoSchema {
         }
     }
 
-    /// The schema version this is.
+    /// Returns the schema version.
     pub fn version(&self) -> i64 {
         self.version
     }
 
-    /// Who may log in, and what they may do.
+    /// Returns the accounts and their privileges.
     pub fn accounts(&self) -> &Arc<AccountSet> {
         &self.accounts
     }
@@ -190,13 +190,13 @@ impl InfoSchema {
         self.temporary(database, table).map(|(_, table)| table).or_else(|| self.permanent(database, table))
     }
 
-    /// The session's own table with this name.
+    /// Returns the session's temporary table with this name.
     pub fn temporary(&self, database: &str, table: &str) -> Option<&(Arc<DatabaseInfo>, Arc<TableInfo>)> {
         let same = |a: &str, b: &str| a.eq_ignore_ascii_case(b) || lower_eq(a, b);
         self.temporary.iter().find(|(info, own)| same(&own.name, table) && same(&info.name, database))
     }
 
-    /// The table with this name that all sessions know.
+    /// Returns the permanent table with this name, ignoring temporary tables.
     pub fn permanent(&self, database: &str, table: &str) -> Option<&Arc<TableInfo>> {
         let tables = &self.database(database)?.tables;
         tables.get(table).or_else(|| tables.get(&table.to_lowercase()))
@@ -208,7 +208,7 @@ impl InfoSchema {
         self.by_id.get(&id).or_else(own)
     }
 
-    /// All tables with their databases, in no order.
+    /// Returns all tables with their databases, in unspecified order.
     pub fn all_tables(&self) -> impl Iterator<Item = (&Arc<DatabaseInfo>, &Arc<TableInfo>)> {
         self.by_id.values().map(|(database, table)| (database, table))
     }
@@ -219,7 +219,7 @@ impl InfoSchema {
     }
 }
 
-/// The first that is public or, if none is, the first.
+/// Returns the first public item, or the first item if none is public.
 pub(super) fn preferred<T>(found: impl Iterator<Item = T>, state: impl Fn(&T) -> SchemaState) -> Option<T> {
     let mut first = None;
     for one in found {

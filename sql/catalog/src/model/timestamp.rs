@@ -6,7 +6,7 @@ use rutile_expr::types::FieldType;
 use rutile_expr::types::MysqlType;
 use rutile_expr::types::Time;
 
-/// As stored: a TIMESTAMP in UTC.
+/// Converts a value to its stored form: a TIMESTAMP is converted to UTC.
 pub fn to_storage(eval: &EvalContext, value: &Datum, ty: &FieldType) -> Datum {
     match value {
         Datum::Time(time) if ty.tp == MysqlType::Timestamp && *time != Time::ZERO => {
@@ -16,7 +16,7 @@ pub fn to_storage(eval: &EvalContext, value: &Datum, ty: &FieldType) -> Datum {
     }
 }
 
-/// As the session sees it: a stored TIMESTAMP in the session's zone.
+/// Converts a stored value to its session form: a TIMESTAMP is converted to the session time zone.
 pub fn from_storage(eval: &EvalContext, value: Datum, ty: &FieldType) -> Datum {
     match value {
         Datum::Time(time) if ty.tp == MysqlType::Timestamp && time != Time::ZERO => {

@@ -1,30 +1,30 @@
-//! What the catalog knows of a view besides its name and columns.
+//! View metadata.
 
 use rutile_expr::types::Collation;
 use serde::{Deserialize, Serialize};
 
 pub use rutile_parser::ast::{CheckOption, ViewAlgorithm};
 
-/// A view's query, and how it is to be used.
+/// The query and options of a view.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ViewInfo {
-    /// In MySQL's canonical form: every `*` written out, every table with its database, every column with its table.
+    /// The query in MySQL's canonical form: `*` is expanded, and tables and columns are fully qualified.
     pub query: String,
-    /// The tables and views in it, with their databases, in the order of their names.
+    /// The referenced tables and views as (database, name), sorted by name.
     pub tables: Vec<(String, String)>,
-    /// Names were written behind the view's: the query has others for its columns.
+    /// Whether the view has an explicit column list, which overrides the query's column names.
     pub names_columns: bool,
     pub algorithm: ViewAlgorithm,
-    /// User and host of the account it was made by or for.
+    /// User and host of the definer.
     pub definer: (String, String),
-    /// `SQL SECURITY INVOKER`: whoever reads the view needs the privileges for what is behind it.
+    /// `SQL SECURITY INVOKER`: the invoker needs privileges on the underlying tables.
     pub by_invoker: bool,
     /// `WITH … CHECK OPTION`
     pub check: Option<CheckOption>,
-    /// Rows can be changed through it.
+    /// Whether the view is updatable.
     pub updatable: bool,
-    /// `character_set_client` of the session that made it.
+    /// `character_set_client` of the creating session.
     pub client_charset: String,
-    /// `collation_connection` of the session that made it: the collation of its literals.
+    /// `collation_connection` of the creating session, which applies to the query's literals.
     pub collation: Collation,
 }

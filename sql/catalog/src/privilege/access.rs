@@ -1,4 +1,4 @@
-//! What somebody may do: the privileges of an account and of its active roles together, and the questions statements ask of them.
+//! Privilege checks against the combined privileges of an account and its active roles.
 
 use std::collections::BTreeSet;
 
@@ -8,30 +8,31 @@ use super::pattern;
 use super::privileges::Privileges;
 use rutile_error::{Error, Result};
 
-/// What an account may do, with its active roles.
+/// The effective privileges of an account with its active roles.
 #[derive(Debug, Clone)]
 pub struct Access {
     /// The account.
     pub account: AccountName,
-    /// The client's host, which some messages name.
+    /// The client's host, used in error messages.
     pub client: String,
-    /// Its active roles.
+    /// The active roles.
     pub roles: BTreeSet<AccountName>,
-    /// The version of the accounts it was made from.
+    /// The accounts version that this was built from.
     pub version: i64,
-    /// Of the account and its roles.
+    /// The combined grants of the account and its roles.
     pub grants: Grants,
-    /// Patterns, the closest first.
+    /// Database patterns, most specific first.
     databases: Vec<(String, Privileges)>,
 }
 
-/// A database that everybody may read, if only what is about what they may see.
+/// Returns whether every account may read the database. Its rows are still filtered by privileges.
 fn is_open(database: &str) -> bool {
     database.eq_ignore_ascii_case("information_schema") || database.eq_ignore_ascii_case("performance_schema")
 }
 
 impl Access {
-    /// Of an account and some of its roles, as they are now; what is gone may do nothing.
+    /// Computes the privileges of an account with the given roles. A dropped account or role contributes
+    /// none.
     pub fn new(
         accounts: &AccountSet,
         account: &AccountName,
@@ -52,7 +53,7 @@ impl Access {
         }
     }
 
-    /// Of whoever skips the accounts altogether.
+    /// Returns a context with all privileges, for internal work and `skip_grant_tables`.
     pub fn everything() -> Access {
         let root = Account::root();
         Access {
@@ -61,18 +62,18 @@ impl Access {
         }
     }
 
-    /// Whether these are granted on everything: nothing else need be asked.
+    /// Returns whether the privileges are granted globally, in which case no other check is needed.
     pub fn has_everywhere(&self, wanted: Privileges) -> bool {
         self.grants.global.has(wanted)
     }
 
-    /// What is granted on a database as a whole.
+    /// Returns the privileges that apply to a whole database.
     pub fn on_database(&self, database: &str) -> Privileges {
         let mut found = Privileges::NONE;
         for (known, privileges) in &self.databases {
             if pattern::matches(known, database) {
                 found = found.or(*privileges);
-                // With roles all patterns that fit count, else the closest.
+                // With active roles all matching patterns apply; otherwise only the most specific one.
                 if self.roles.is_empty() || pattern::closeness(known) == pattern::NO_PATTERN {
                     break;
                 }
@@ -85,29 +86,33 @@ impl Access {
         self.grants.tables.iter().find(|grant| grant.is_on(database, table))
     }
 
-    /// What is granted on a table as a whole.
+    /// Returns the privileges that apply to a whole table.
     pub fn on_table(&self, database: &str, table: &str) -> Privileges {
         let own = self.table(database, table).map_or(Privileges::NONE, |grant| grant.privileges);
-        // What others have run is not for everybody.
+        // The `events_*` tables expose other users' statements, so they are not public.
         let is_open = is_open(database) && !table.starts_with("events_");
         let open = if is_open { Privileges::SELECT } else { Privileges::NONE };
         own.or(open).or(self.on_database(database))
     }
 
-    /// What is granted on a column.
+    /// Returns the privileges that apply to a column.
     pub fn on_column(&self, database: &str, table: &str, column: &str) -> Privileges {
         let columns = self.table(database, table).into_iter().flat_map(|grant| &grant.columns);
         let own = columns.filter(|(name, _)| same(name, column)).map(|(_, privileges)| *privileges);
         own.fold(self.on_table(database, table), Privileges::or)
     }
 
-    /// Whether one of these is granted on the table, or on some column of it.
+    /// Returns whether any of the privileges is granted on the table or on one of its columns.
     pub fn has_some(&self, one_of: Privileges, database: &str, table: &str) -> bool {
         let on_columns = self.table(database, table).map_or(Privileges::NONE, TableGrant::on_columns);
         self.on_table(database, table).or(on_columns).has_any(one_of)
     }
 
-    /// Refuses (1142) unless each of these is granted on the table, or at least on some column of it.
+    /// Checks that each privilege is granted on the table or on at least one of its columns.
+    ///
+    /// # Errors
+    ///
+    /// Returns error 1142, or 1044 for `information_schema`.
     pub fn check_table(&self, wanted: Privileges, database: &str, table: &str) -> Result<()> {
         if self.has_everywhere(wanted) {
             return Ok(());
@@ -121,7 +126,11 @@ impl Access {
         }
     }
 
-    /// Refuses (1143) unless the privilege is granted on the table or on each of these columns.
+    /// Checks that the privilege is granted on the table or on each of the columns.
+    ///
+    /// # Errors
+    ///
+    /// Returns `ColumnAccessDenied` (1143) for the first column without it.
     pub fn check_columns<'c>(
         &self,
         wanted: Privileges,
@@ -145,7 +154,11 @@ impl Access {
         }
     }
 
-    /// Refuses (1044) unless these are granted on the database.
+    /// Checks that the privileges are granted on the database.
+    ///
+    /// # Errors
+    ///
+    /// Returns `DbAccessDenied` (1044) otherwise.
     pub fn check_database(&self, wanted: Privileges, database: &str) -> Result<()> {
         match self.on_database(database).has(wanted) {
             true => Ok(()),
@@ -153,7 +166,12 @@ impl Access {
         }
     }
 
-    /// Refuses (1227) unless one of these is granted on everything: `SUPER or SYSTEM_VARIABLES_ADMIN`, as the message lists them.
+    /// Checks that one of the listed global privileges is granted. `one_of` is spelled as in the error
+    /// message, such as `SUPER or SYSTEM_VARIABLES_ADMIN`.
+    ///
+    /// # Errors
+    ///
+    /// Returns `SpecificAccessDenied` (1227) otherwise.
     pub fn check_server(&self, one_of: &str) -> Result<()> {
         let has = |name: &str| match Privileges::named(name) {
             Some(privilege) => self.has_everywhere(privilege),
@@ -165,25 +183,26 @@ impl Access {
         }
     }
 
-    /// Whether the database is there for this account.
+    /// Returns whether the database is visible to this account.
     pub fn sees_database(&self, database: &str) -> bool {
         let tables = || self.grants.tables.iter().any(|grant| same(&grant.database, database));
         let some = Privileges::OF_DATABASE.or(Privileges::SHOW_DATABASES).or(Privileges::GRANT);
         self.on_database(database).has_any(some) || is_open(database) || tables()
     }
 
-    /// Whether it may be the current one.
+    /// Returns whether the account may select the database with USE.
     pub fn enters_database(&self, database: &str) -> bool {
         let is_seen_by_all = database.eq_ignore_ascii_case("performance_schema");
         self.sees_database(database) && !(is_seen_by_all && self.on_database(database).is_none())
     }
 
-    /// Whether it may see of what columns and indexes a table is: with SELECT, or with anything on this very table.
+    /// Returns whether the account may see a table's columns and indexes. This needs SELECT or any grant on
+    /// the table itself.
     pub fn sees_structure(&self, database: &str, table: &str) -> bool {
         self.on_table(database, table).has(Privileges::SELECT) || self.table(database, table).is_some()
     }
 
-    /// Whether the table is there for this account.
+    /// Returns whether the table is visible to this account.
     pub fn sees_table(&self, database: &str, table: &str) -> bool {
         let some = Privileges::OF_TABLE.or(Privileges::GRANT);
         self.on_table(database, table).has_any(some) || self.table(database, table).is_some()
@@ -194,7 +213,7 @@ impl Access {
         self.denied_command(&missing.to_string(), table)
     }
 
-    /// Error 1142 for what is no privilege: SHOW, GRANT.
+    /// Returns error 1142 for a command that is not a privilege, such as SHOW or GRANT.
     pub fn denied_command(&self, command: &str, table: &str) -> Error {
         Error::TableAccessDenied {
             privilege: command.to_owned(),

@@ -1,4 +1,4 @@
-//! One account: its name, its proof, what it was granted.
+//! An account: its name, credentials and grants.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -10,17 +10,17 @@ use super::privileges::Privileges;
 use super::terms::Terms;
 use rutile_error::{Error, Result};
 
-/// `'user'@'host'`, of an account or a role. In the order of `mysql.user`.
+/// The `'user'@'host'` name of an account or role. Names sort as in `mysql.user`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct AccountName {
-    /// The client hosts it is for: `%` any number of characters, `_` one. In lower case.
+    /// The lowercase host pattern. `%` matches any number of characters and `_` matches one.
     pub host: String,
-    /// Empty is anonymous.
+    /// The user name; empty for the anonymous user.
     pub user: String,
 }
 
 impl AccountName {
-    /// A name.
+    /// Creates a name, converting the host to lowercase.
     pub fn new(user: impl Into<String>, host: impl Into<String>) -> AccountName {
         AccountName { user: user.into(), host: host.into().to_lowercase() }
     }
@@ -42,7 +42,7 @@ pub(super) fn quote(name: &str) -> String {
     format!("`{}`", name.replace('`', "``"))
 }
 
-/// How an account proves itself.
+/// An authentication plugin.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AuthPlugin {
     /// `mysql_native_password`
@@ -54,7 +54,11 @@ pub enum AuthPlugin {
 }
 
 impl AuthPlugin {
-    /// The method with this name.
+    /// Returns the plugin with this name.
+    ///
+    /// # Errors
+    ///
+    /// Returns `PluginNotLoaded` (1524) for an unknown name.
     pub fn from_name(name: &str) -> Result<AuthPlugin> {
         match name {
             "mysql_native_password" => Ok(AuthPlugin::NativePassword),
@@ -64,7 +68,7 @@ impl AuthPlugin {
         }
     }
 
-    /// Its name.
+    /// Returns the plugin's name.
     pub fn name(self) -> &'static str {
         match self {
             AuthPlugin::NativePassword => "mysql_native_password",
@@ -74,75 +78,76 @@ impl AuthPlugin {
     }
 }
 
-/// One account.
+/// A user account or role.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Account {
-    /// Who it is for.
+    /// The account's user and host.
     #[serde(flatten)]
     pub name: AccountName,
-    /// How it proves itself.
+    /// The authentication plugin.
     pub plugin: AuthPlugin,
-    /// The stored proof; empty is no password.
+    /// The password hash; empty if there is no password.
     #[serde(with = "hex_bytes")]
     pub auth: Vec<u8>,
-    /// The password before, while it may still be used (RETAIN CURRENT PASSWORD).
+    /// The secondary password hash (RETAIN CURRENT PASSWORD).
     #[serde(default, with = "hex_bytes")]
     pub old_auth: Vec<u8>,
-    /// Refused at log-in.
+    /// Whether the account is locked against logins.
     #[serde(default)]
     pub locked: bool,
-    /// Under which conditions it may log in.
+    /// TLS, password and resource options.
     #[serde(default)]
     pub terms: Terms,
-    /// What it may do.
+    /// The privileges granted directly to the account.
     #[serde(default)]
     pub grants: Grants,
-    /// The roles it may take on; the value: whether it may grant them on.
+    /// The granted roles, each with its ADMIN OPTION.
     #[serde(default, with = "names")]
     pub roles: BTreeMap<AccountName, bool>,
-    /// Those of them that it has when it logs in.
+    /// The roles activated at login.
     #[serde(default)]
     pub default_roles: BTreeSet<AccountName>,
-    /// What the first versions stored instead: databases (lower case) with all privileges, `*` is everything. The value: whether it may
-    /// grant them on.
+    /// The legacy grant format of early releases: lowercase databases with all privileges (`*` is global),
+    /// each with its GRANT OPTION.
     #[serde(default, skip_serializing)]
     all_on: BTreeMap<String, bool>,
 }
 
-/// What an account or a role was granted.
+/// The privileges granted to an account or role.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Grants {
-    /// On everything.
+    /// Global privileges.
     pub global: Privileges,
-    /// Dynamic privileges; the value: whether it may grant them on.
+    /// Dynamic privileges, each with its GRANT OPTION.
     pub dynamic: BTreeMap<String, bool>,
-    /// On databases, by pattern: `%` any number of characters, `_` one, `\` makes the next one plain.
+    /// Database privileges by pattern. `%` matches any number of characters, `_` matches one, and `\` escapes
+    /// the next.
     pub databases: BTreeMap<String, Privileges>,
-    /// On tables and their columns.
+    /// Table and column privileges.
     pub tables: Vec<TableGrant>,
 }
 
-/// What was granted on one table.
+/// The privileges granted on one table.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TableGrant {
     pub database: String,
     pub table: String,
-    /// On the table as a whole.
+    /// Table-level privileges.
     pub privileges: Privileges,
-    /// On single columns.
+    /// Column-level privileges.
     #[serde(default)]
     pub columns: BTreeMap<String, Privileges>,
-    /// `user@host` of whoever granted last.
+    /// `user@host` of the most recent grantor.
     #[serde(default)]
     pub grantor: String,
-    /// When, in milliseconds since 1970.
+    /// Time of the most recent grant, in milliseconds since the Unix epoch.
     #[serde(default)]
     pub at_ms: i64,
 }
 
 impl TableGrant {
-    /// Nothing yet.
+    /// Creates an empty grant for a table.
     pub fn new(database: &str, table: &str) -> TableGrant {
         TableGrant {
             database: database.to_owned(),
@@ -154,29 +159,29 @@ impl TableGrant {
         }
     }
 
-    /// What is granted on a column.
+    /// Returns the privileges of a column for modification, adding an entry if necessary.
     pub fn column_mut(&mut self, column: &str) -> &mut Privileges {
         let known = self.columns.keys().find(|known| same(known, column)).cloned();
         self.columns.entry(known.unwrap_or_else(|| column.to_owned())).or_default()
     }
 
-    /// Whether it is about this table.
+    /// Returns whether the grant applies to this table.
     pub fn is_on(&self, database: &str, table: &str) -> bool {
         same(&self.table, table) && same(&self.database, database)
     }
 
-    /// What is granted on some column.
+    /// Returns the union of all column-level privileges.
     pub fn on_columns(&self) -> Privileges {
         self.columns.values().fold(Privileges::NONE, |all, column| all.or(*column))
     }
 }
 
-/// Names of databases, tables and columns compare without regard to case, as everywhere here.
+/// Compares database, table or column names case-insensitively.
 pub(super) fn same(a: &str, b: &str) -> bool {
     a.eq_ignore_ascii_case(b) || ((!a.is_ascii() || !b.is_ascii()) && a.to_lowercase() == b.to_lowercase())
 }
 
-/// A map whose keys are names: a list, as keys of JSON are text.
+/// Serializes a map keyed by account names as a list, because JSON keys must be strings.
 mod names {
     use std::collections::BTreeMap;
 
@@ -206,7 +211,7 @@ pub(super) mod hex_bytes {
 }
 
 impl Grants {
-    /// ALL on everything, with the right to grant it on.
+    /// Returns ALL PRIVILEGES on `*.*` WITH GRANT OPTION.
     pub fn everything() -> Grants {
         Grants {
             global: Privileges::OF_SERVER.or(Privileges::GRANT),
@@ -215,13 +220,14 @@ impl Grants {
         }
     }
 
-    /// What is granted on a database by just this pattern.
+    /// Returns the privileges of exactly this database pattern for modification, adding an entry if
+    /// necessary.
     pub fn database_mut(&mut self, pattern: &str) -> &mut Privileges {
         let known = self.databases.keys().find(|known| same(known, pattern)).cloned();
         self.databases.entry(known.unwrap_or_else(|| pattern.to_owned())).or_default()
     }
 
-    /// What somebody else was granted comes on top.
+    /// Merges `other` into these grants.
     pub fn add(&mut self, other: &Grants) {
         self.global = self.global.or(other.global);
         for (name, option) in &other.dynamic {
@@ -241,7 +247,7 @@ impl Grants {
         }
     }
 
-    /// What is granted on a table.
+    /// Returns the grant of a table for modification, adding an entry if necessary.
     pub fn table_mut(&mut self, database: &str, table: &str) -> &mut TableGrant {
         let place = self.tables.iter().position(|grant| grant.is_on(database, table));
         let place = place.unwrap_or_else(|| {
@@ -251,7 +257,7 @@ impl Grants {
         &mut self.tables[place]
     }
 
-    /// Forgets entries that say nothing any more.
+    /// Removes empty entries.
     pub fn tidy(&mut self) {
         self.databases.retain(|_, privileges| !privileges.is_none());
         for grant in &mut self.tables {
@@ -262,7 +268,7 @@ impl Grants {
 }
 
 impl Account {
-    /// An account with a method, without password and privileges.
+    /// Creates an account with the default plugin, no password and no privileges.
     pub fn new(name: AccountName) -> Account {
         Account {
             name,
@@ -278,26 +284,30 @@ impl Account {
         }
     }
 
-    /// A role: an account that nobody can log in to.
+    /// Creates a role: a locked account with an expired password.
     pub fn role(name: AccountName) -> Account {
         let terms = Terms { expired: true, ..Terms::default() };
         Account { locked: true, terms, ..Account::new(name) }
     }
 
-    /// The account every cluster starts with: root with all privileges and no password, so that it may log in from the server's
-    /// machine only.
+    /// Returns the initial account: root with all privileges and no password, which restricts it to logins
+    /// from localhost.
     pub fn root() -> Account {
         Account { grants: Grants::everything(), ..Account::new(AccountName::new("root", "%")) }
     }
 
-    /// The stored forms of the passwords that let somebody in.
+    /// Returns the hashes of the primary and secondary passwords that are set.
     pub fn proofs(&self) -> impl Iterator<Item = &Vec<u8>> {
         [&self.auth, &self.old_auth].into_iter().filter(|auth| !auth.is_empty())
     }
 
-    /// From its stored form, of whatever version.
+    /// Deserializes an account, upgrading the legacy format.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the record is corrupt.
     pub fn decode(value: &[u8]) -> Result<Account> {
-        let failed = |error| Error::internal(format!("a stored account is damaged: {error}"));
+        let failed = |error| Error::internal(format!("corrupt account record: {error}"));
         let mut account: Account = serde_json::from_slice(value).map_err(failed)?;
         for (database, grantable) in std::mem::take(&mut account.all_on) {
             let option = if grantable { Privileges::GRANT } else { Privileges::NONE };
@@ -306,7 +316,7 @@ impl Account {
                 account.grants.dynamic = Grants::everything().dynamic;
                 account.grants.dynamic.values_mut().for_each(|own| *own = grantable);
             } else {
-                // It was a name, not a pattern.
+                // The legacy format stored names, not patterns.
                 let pattern = database.replace('_', "\\_").replace('%', "\\%");
                 account.grants.databases.insert(pattern, Privileges::OF_DATABASE.or(option));
             }
@@ -314,7 +324,11 @@ impl Account {
         Ok(account)
     }
 
-    /// Its stored form.
+    /// Serializes the account.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the account cannot be serialized as JSON.
     pub fn encode(&self) -> Result<Vec<u8>> {
         serde_json::to_vec(self).map_err(|error| Error::internal(error.to_string()))
     }

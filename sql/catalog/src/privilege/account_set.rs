@@ -11,9 +11,9 @@ use super::privileges::Privileges;
 /// All accounts as of one schema version.
 #[derive(Debug, Clone)]
 pub struct AccountSet {
-    /// The schema version that changed them last.
+    /// The last schema version that changed the accounts.
     version: i64,
-    /// False while the cluster has stored none.
+    /// Whether any account has ever been stored.
     stored: bool,
     accounts: BTreeMap<AccountName, Arc<Account>>,
 }
@@ -25,7 +25,7 @@ impl Default for AccountSet {
 }
 
 impl AccountSet {
-    /// What the cluster has stored; a cluster that never stored any has root alone.
+    /// Creates the set from stored accounts. Without any, it contains only root.
     pub fn new(version: i64, accounts: Vec<Account>) -> AccountSet {
         let stored = !accounts.is_empty();
         let accounts = if stored { accounts } else { vec![Account::root()] };
@@ -33,12 +33,12 @@ impl AccountSet {
         AccountSet { version, stored, accounts: accounts.collect() }
     }
 
-    /// The schema version that changed them last.
+    /// Returns the last schema version that changed the accounts.
     pub fn version(&self) -> i64 {
         self.version
     }
 
-    /// Whether nobody has ever changed an account.
+    /// Returns whether no account has ever been changed.
     pub fn is_untouched(&self) -> bool {
         !self.stored
     }
@@ -48,32 +48,33 @@ impl AccountSet {
         self.accounts.get(name)
     }
 
-    /// The same, to be changed.
+    /// Returns the account with this name, mutably.
     pub fn get_mut(&mut self, name: &AccountName) -> Option<&mut Account> {
         self.accounts.get_mut(name).map(Arc::make_mut)
     }
 
-    /// All of them, by host and name.
+    /// Iterates over all accounts, ordered by host and user.
     pub fn iter(&self) -> impl Iterator<Item = &Arc<Account>> {
         self.accounts.values()
     }
 
-    /// All of them, to be changed.
+    /// Iterates mutably over all accounts.
     pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut Arc<Account>> {
         self.accounts.values_mut()
     }
 
-    /// A new account, or a new form of one.
+    /// Inserts or replaces an account.
     pub fn put(&mut self, account: Account) {
         self.accounts.insert(account.name.clone(), Arc::new(account));
     }
 
-    /// The account goes.
+    /// Removes an account.
     pub fn remove(&mut self, name: &AccountName) -> Option<Arc<Account>> {
         self.accounts.remove(name)
     }
 
-    /// The account a client logs in to: exact hosts before patterns, names before the anonymous account.
+    /// Finds the account for a client login. Specific hosts take precedence over patterns, and named users
+    /// over the anonymous user.
     pub fn find(&self, user: &str, host: &str) -> Option<&Arc<Account>> {
         let fits = |account: &&Arc<Account>| {
             let name = &account.name;
@@ -85,7 +86,7 @@ impl AccountSet {
         self.accounts.values().filter(fits).min_by_key(rank)
     }
 
-    /// These accounts and all the roles that they have, of whatever depth.
+    /// Returns these accounts and all roles granted to them, transitively.
     pub fn with_roles<'n>(&self, names: impl IntoIterator<Item = &'n AccountName>) -> Vec<&Arc<Account>> {
         let mut found: Vec<&Arc<Account>> = Vec::new();
         let mut open: Vec<&Arc<Account>> = names.into_iter().filter_map(|name| self.get(name)).collect();
@@ -98,20 +99,21 @@ impl AccountSet {
         found
     }
 
-    /// The account of this name, or else the one that its client would log in to: views of other servers are made by `root@localhost`.
+    /// Resolves a definer to the account with this name, or else to the account that such a client would log
+    /// in to. Views imported from other servers typically have the definer `root@localhost`.
     pub fn speaker(&self, name: &AccountName) -> Option<&Arc<Account>> {
         let found = self.get(name).or_else(|| self.find(&name.user, &name.host));
         found.filter(|account| account.name.user == name.user)
     }
 
-    /// What somebody may do who is not logged in: with the roles that they begin with.
+    /// Returns the privileges of an account that is not logged in, with its default roles.
     pub fn access_of(&self, name: &AccountName) -> Access {
         let roles = self.get(name).map(|account| account.default_roles.clone()).unwrap_or_default();
         Access::new(self, name, &roles, &name.host)
     }
 
-    /// Whether an account may log in from this host: without a password nobody who can give itself all privileges comes from
-    /// another machine.
+    /// Returns whether an account may log in from this host. An account that has no password and could grant
+    /// itself all privileges is restricted to localhost.
     pub fn admits(&self, account: &Account, host: &str) -> bool {
         let powers = Privileges::SUPER.or(Privileges::CREATE_USER).or(Privileges::GRANT);
         let is_powerful =
@@ -119,7 +121,8 @@ impl AccountSet {
         host == "localhost" || !account.auth.is_empty() || !is_powerful()
     }
 
-    /// The accounts that are other ones in `new`: as they become, or only the names of those that go.
+    /// Compares with `new`. Returns the accounts that were added or changed, and the names of those that were
+    /// dropped.
     pub fn changes(&self, new: &AccountSet) -> (Vec<Arc<Account>>, Vec<AccountName>) {
         let is_same = |account: &Arc<Account>| {
             let old = self.accounts.get(&account.name);
@@ -130,13 +133,13 @@ impl AccountSet {
         (put, gone.cloned().collect())
     }
 
-    /// The same as of a version that changed it so.
+    /// Marks the set as stored by schema version `version`.
     pub fn stored_at(&mut self, version: i64) {
         (self.version, self.stored) = (version, true);
     }
 }
 
-/// Whether a client at `host` is one of those `pattern` is for.
+/// Returns whether a client host matches a host pattern.
 pub fn host_matches(pattern: &str, host: &str) -> bool {
     if pattern.eq_ignore_ascii_case("localhost") && matches!(host, "127.0.0.1" | "::1") {
         return true;

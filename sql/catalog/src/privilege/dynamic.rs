@@ -1,7 +1,7 @@
-//! Dynamic privileges: by name, on everything only. These are MySQL's; most are about things that a cluster of this kind does not
-//! have, and can be granted all the same, as scripts do.
+//! MySQL's dynamic privileges, which are identified by name and always global. Most concern features that
+//! Rutile does not have, but they can be granted so that scripts keep working.
 
-/// All of them, in the order of SHOW GRANTS.
+/// All dynamic privileges, in the order of SHOW GRANTS.
 pub const DYNAMIC: &[&str] = &[
     "ALLOW_NONEXISTENT_DEFINER",
     "APPLICATION_PASSWORD_ADMIN",

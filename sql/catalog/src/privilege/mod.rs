@@ -1,9 +1,9 @@
-//! Accounts: who may log in, how they prove it, and what they may do. No I/O: the catalog stores accounts beside tables, the session
-//! runs the statements that change them.
+//! Accounts, authentication data and privileges. This module does no I/O: the catalog stores the accounts,
+//! and the session executes the statements that change them.
 //!
-//! [`AccountSet`] is all accounts as of one schema version. [`Access`] is what one of them may do, roles included: made when somebody
-//! logs in, and again when accounts have changed. A statement asks it once per table, and nothing at all where the account has
-//! the privilege on everything.
+//! [`AccountSet`] holds all accounts as of one schema version. [`SecurityContext`] holds the effective
+//! privileges of one account and its roles; it is built at login and rebuilt when accounts change. A
+//! statement checks it once per table, or not at all if the account has the privilege globally.
 
 mod access;
 mod account;

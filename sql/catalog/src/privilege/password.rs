@@ -1,6 +1,9 @@
-//! Passwords in their stored forms, as `mysql.user.authentication_string` has them: native, `*` and 40 hex digits of
-//! SHA1(SHA1(password)); caching SHA-2, `$A$005$`, 20 bytes of salt, 43 characters of SHA-256-crypt with 5000 rounds; SHA-256, the
-//! same behind `$5$`.
+//! Password hashes in the formats of `mysql.user.authentication_string`:
+//!
+//! - `mysql_native_password`: `*` and 40 hexadecimal digits of SHA1(SHA1(password)).
+//! - `caching_sha2_password`: `$A$005$`, 20 bytes of salt and 43 characters of SHA-256-crypt with 5000
+//!   rounds.
+//! - `sha256_password`: the same salt and digest after `$5$`.
 
 use rand::Rng;
 use sha1::{Digest, Sha1};
@@ -12,14 +15,14 @@ use super::account::AuthPlugin;
 pub const CRYPT_SALT_BYTES: usize = 20;
 const CRYPT_ROUNDS: usize = 5000;
 
-/// So many letters and digits that are not mistaken for each other.
+/// Generates a password of `length` letters and digits, without easily confused characters.
 pub fn random_password(length: usize) -> String {
     const LETTERS: &[u8] = b"abcdefghijkmnopqrstuvwxyzABCDEFGHJKLMNPQRSTUVWXYZ23456789";
     let mut random = rand::rng();
     (0..length).map(|_| char::from(LETTERS[random.random_range(0..LETTERS.len())])).collect()
 }
 
-/// What to store for a password; empty for none.
+/// Hashes a password for storage. An empty password gives an empty hash.
 pub fn hash_password(plugin: AuthPlugin, password: &[u8]) -> Vec<u8> {
     if password.is_empty() {
         return Vec::new();
@@ -31,18 +34,18 @@ pub fn hash_password(plugin: AuthPlugin, password: &[u8]) -> Vec<u8> {
     }
 }
 
-/// Printable and never `$`, which separates the fields.
+/// Generates a printable salt without `$`, the field separator.
 fn random_salt() -> [u8; CRYPT_SALT_BYTES] {
     let mut random = rand::rng();
     std::array::from_fn(|_| random.random_range(b'%'..=b'~'))
 }
 
-/// Compares without telling by its duration where the difference is.
+/// Compares two byte strings in constant time.
 pub fn same(a: &[u8], b: &[u8]) -> bool {
     a.len() == b.len() && a.iter().zip(b).fold(0, |acc, (x, y)| acc | (x ^ y)) == 0
 }
 
-/// Whether a password is the stored one.
+/// Returns whether a password matches a stored hash.
 pub fn verify(stored: &[u8], password: &[u8]) -> bool {
     if let Some(rest) = stored.strip_prefix(b"$A$") {
         let (Some(rounds), Some(salt)) = (rest.get(..3), rest.get(4..4 + CRYPT_SALT_BYTES)) else {
@@ -60,7 +63,7 @@ pub fn verify(stored: &[u8], password: &[u8]) -> bool {
     }
 }
 
-/// Whether this can be the stored form of a password.
+/// Returns whether `stored` has the format of a password hash for the plugin.
 pub fn is_hash(plugin: AuthPlugin, stored: &[u8]) -> bool {
     const DIGEST: usize = 43;
     match plugin {

@@ -1,6 +1,7 @@
-//! Patterns of hosts and databases: `%` any number of characters, `_` one, `\` makes the next one plain.
+//! Host and database patterns. `%` matches any number of characters, `_` matches one, and `\` escapes the
+//! next.
 
-/// Whether the pattern fits the text without regard to case.
+/// Returns whether the text matches the pattern, ignoring case.
 pub fn matches(pattern: &str, text: &str) -> bool {
     match pattern.is_ascii() && text.is_ascii() {
         true => like(pattern.as_bytes(), text.as_bytes()),
@@ -8,7 +9,7 @@ pub fn matches(pattern: &str, text: &str) -> bool {
     }
 }
 
-/// Halts at once where nothing matches: only the last `%` is tried again.
+/// Matches without exponential backtracking: only the last `%` is retried.
 fn like(pattern: &[u8], text: &[u8]) -> bool {
     let (mut p, mut t) = (0, 0);
     let mut retry = None;
@@ -48,11 +49,11 @@ fn plain(byte: u8, text: &[u8], at: usize) -> bool {
     text.get(at).is_some_and(|other| other.eq_ignore_ascii_case(&byte))
 }
 
-/// The closeness of a plain name.
+/// The specificity of a name without wildcards.
 pub const NO_PATTERN: (usize, bool) = (usize::MAX, true);
 
-/// How close a pattern is: a name without `%` and `_` is the closest, then the one with the longest fixed beginning, and `_` behind it
-/// is closer than `%`.
+/// Returns the specificity of a pattern. A name without wildcards ranks highest, then the longest literal
+/// prefix; after equal prefixes, `_` ranks above `%`.
 pub fn closeness(pattern: &str) -> (usize, bool) {
     let mut escaped = false;
     for (place, byte) in pattern.bytes().enumerate() {

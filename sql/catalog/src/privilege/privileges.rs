@@ -1,4 +1,5 @@
-//! Sets of MySQL's static privileges. In the order of its bits, which is that of its messages and of SHOW GRANTS.
+//! Sets of MySQL's static privileges. Bits are in MySQL's order, which is also that of error messages and
+//! SHOW GRANTS.
 
 use std::fmt;
 
@@ -54,9 +55,9 @@ privileges! {
 }
 
 impl Privileges {
-    /// None: USAGE.
+    /// No privileges (USAGE).
     pub const NONE: Privileges = Privileges(0);
-    /// What a column can be granted for.
+    /// The privileges that can be granted on a column.
     pub const OF_COLUMN: Privileges = Self::SELECT.or(Self::INSERT).or(Self::UPDATE).or(Self::REFERENCES);
     /// ALL on a table.
     pub const OF_TABLE: Privileges = Self::OF_COLUMN
@@ -76,42 +77,42 @@ impl Privileges {
         .or(Self::CREATE_ROUTINE)
         .or(Self::ALTER_ROUTINE)
         .or(Self::EVENT);
-    /// ALL on everything.
+    /// ALL at the global level.
     pub const OF_SERVER: Privileges = Privileges(((1 << 31) - 1) & !Self::GRANT.0);
 
-    /// These and those.
+    /// Returns the union.
     pub const fn or(self, other: Privileges) -> Privileges {
         Privileges(self.0 | other.0)
     }
 
-    /// Those that are in both.
+    /// Returns the intersection.
     #[must_use]
     pub const fn and(self, other: Privileges) -> Privileges {
         Privileges(self.0 & other.0)
     }
 
-    /// These without those.
+    /// Returns the difference.
     #[must_use]
     pub const fn without(self, other: Privileges) -> Privileges {
         Privileges(self.0 & !other.0)
     }
 
-    /// Whether all of those are here.
+    /// Returns whether the set contains all of `other`.
     pub const fn has(self, other: Privileges) -> bool {
         self.0 & other.0 == other.0
     }
 
-    /// Whether one of those is here.
+    /// Returns whether the set contains any of `other`.
     pub const fn has_any(self, other: Privileges) -> bool {
         self.0 & other.0 != 0
     }
 
-    /// Whether there is none.
+    /// Returns whether the set is empty.
     pub const fn is_none(self) -> bool {
         self.0 == 0
     }
 
-    /// The privilege with this name, in upper case.
+    /// Returns the privilege with this uppercase name.
     pub fn named(name: &str) -> Option<Privileges> {
         match name {
             "GRANT OPTION" => Some(Self::GRANT),
@@ -119,17 +120,17 @@ impl Privileges {
         }
     }
 
-    /// Each of them.
+    /// Iterates over the individual privileges.
     pub fn each(self) -> impl Iterator<Item = Privileges> {
         ALL.iter().map(|(privilege, ..)| *privilege).filter(move |privilege| self.has(*privilege))
     }
 
-    /// Their names.
+    /// Iterates over the privilege names.
     pub fn names(self) -> impl Iterator<Item = &'static str> {
         ALL.iter().filter(move |(privilege, ..)| self.has(*privilege)).map(|(_, name, _)| *name)
     }
 
-    /// All columns about privileges in `mysql.user`, but for those of roles, with what they are about.
+    /// Returns every privilege with its column name in `mysql.user`.
     pub fn columns() -> impl Iterator<Item = (Privileges, &'static str)> {
         ALL.iter().map(|(privilege, _, column)| (*privilege, *column))
     }
@@ -152,7 +153,7 @@ impl fmt::Debug for Privileges {
     }
 }
 
-/// Stored by name: nothing depends on the bits.
+/// Privileges are stored by name, so the bit values are not part of the format.
 impl Serialize for Privileges {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
         to.collect_str(self)

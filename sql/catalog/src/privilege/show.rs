@@ -1,4 +1,4 @@
-//! Accounts in the words of SHOW GRANTS and SHOW CREATE USER.
+//! Formats accounts for SHOW GRANTS and SHOW CREATE USER.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use super::pattern;
 use super::privileges::Privileges;
 use super::terms::{Terms, Tls};
 
-/// `ALL PRIVILEGES`, or the names of what is there, or USAGE.
+/// Formats a privilege list: `ALL PRIVILEGES`, the individual names, or `USAGE`.
 fn list(privileges: Privileges, all: Privileges) -> String {
     match privileges.without(Privileges::GRANT) {
         none if none.is_none() => "USAGE".to_owned(),
@@ -22,10 +22,10 @@ fn option(grantable: bool) -> &'static str {
 }
 
 impl Grants {
-    /// The lines of SHOW GRANTS for whoever has them.
+    /// Returns the SHOW GRANTS lines of these grants for the account `name`.
     pub fn lines(&self, name: &AccountName) -> Vec<String> {
         let to = name.quoted();
-        // Dynamic privileges would be part of ALL, so MySQL never says so here.
+        // ALL would include dynamic privileges, so MySQL never prints it at the global level.
         let global = list(self.global, Privileges::NONE);
         let mut lines =
             vec![format!("GRANT {global} ON *.* TO {to}{}", option(self.global.has(Privileges::GRANT)))];
@@ -73,7 +73,7 @@ fn on_table(grant: &TableGrant) -> String {
     parts.join(", ")
 }
 
-/// The line about roles, of those with the right to grant them on or of the others.
+/// Formats the GRANT line for the roles that have, or do not have, the ADMIN OPTION.
 fn role_line(name: &AccountName, roles: &BTreeMap<AccountName, bool>, admin: bool) -> Option<String> {
     let mut roles: Vec<_> = roles.iter().filter(|(_, own)| **own == admin).map(|(role, _)| role).collect();
     roles.sort_by_key(|role| (&role.user, &role.host));
@@ -83,7 +83,7 @@ fn role_line(name: &AccountName, roles: &BTreeMap<AccountName, bool>, admin: boo
 }
 
 impl Account {
-    /// The lines of SHOW GRANTS with these roles in use. Some roles everybody has.
+    /// Returns the lines of SHOW GRANTS … USING. `mandatory` lists the roles that every account has.
     pub fn grant_lines(
         &self,
         accounts: &AccountSet,
@@ -101,7 +101,8 @@ impl Account {
         lines
     }
 
-    /// The statement of SHOW CREATE USER; the hash may have bytes that are no text.
+    /// Returns the statement for SHOW CREATE USER. `as_hex` prints the hash in hexadecimal, because it may
+    /// contain non-text bytes.
     pub fn create_statement(&self, as_hex: bool) -> String {
         let mut text = format!("CREATE USER {} IDENTIFIED WITH '{}'", self.name.quoted(), self.plugin.name());
         if !self.auth.is_empty() && as_hex {
@@ -129,7 +130,7 @@ impl Account {
 }
 
 impl Terms {
-    /// The clauses of CREATE USER.
+    /// Appends the option clauses of CREATE USER.
     fn describe(&self, locked: bool, text: &mut String) {
         let number = |value: Option<u64>, unit: &str| match value {
             None => "DEFAULT".to_owned(),

@@ -1,47 +1,47 @@
-//! Under which conditions an account may log in: encryption, age of its password, how much it may use of a server.
+//! Account options: TLS requirements, password management and resource limits.
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-/// What the connection must be like.
+/// The TLS requirement of an account.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Tls {
-    /// Anything.
+    /// `REQUIRE NONE`.
     #[default]
     None,
-    /// Encrypted.
+    /// `REQUIRE SSL`.
     Ssl,
 }
 
-/// A password that an account has or had.
+/// An entry of an account's password history.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PastPassword {
-    /// In its stored form.
+    /// The password hash.
     #[serde(with = "super::account::hex_bytes")]
     pub auth: Vec<u8>,
-    /// When it was set, in milliseconds since 1970.
+    /// When the password was set, in milliseconds since the Unix epoch.
     pub at_ms: i64,
 }
 
-/// Under which conditions an account may log in.
+/// The TLS, password and resource options of an account.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Terms {
     /// REQUIRE
     pub tls: Tls,
-    /// MAX_QUERIES_PER_HOUR on one server; 0 is no limit, as for the others.
+    /// MAX_QUERIES_PER_HOUR, counted per server. For all limits, 0 means unlimited.
     pub queries_per_hour: u64,
     /// MAX_UPDATES_PER_HOUR
     pub updates_per_hour: u64,
     /// MAX_CONNECTIONS_PER_HOUR
     pub connections_per_hour: u64,
-    /// MAX_USER_CONNECTIONS at once.
+    /// MAX_USER_CONNECTIONS
     pub connections_max: u64,
-    /// The password must be changed before anything else.
+    /// Whether the password must be changed before any other statement.
     pub expired: bool,
-    /// How old the password may get: 0 is any age, `None` what `default_password_lifetime` says.
+    /// The password lifetime. 0 means unlimited; `None` uses `default_password_lifetime`.
     pub lifetime_days: Option<u64>,
-    /// When the password was set, in milliseconds since 1970.
+    /// When the password was set, in milliseconds since the Unix epoch.
     pub changed_ms: i64,
     /// PASSWORD HISTORY, `None` is `password_history`.
     pub history: Option<u64>,
@@ -49,26 +49,26 @@ pub struct Terms {
     pub reuse_days: Option<u64>,
     /// PASSWORD REQUIRE CURRENT, `None` is `password_require_current`.
     pub require_current: Option<bool>,
-    /// FAILED_LOGIN_ATTEMPTS in a row after which it is locked; 0 is never.
+    /// FAILED_LOGIN_ATTEMPTS: consecutive failures before the account is locked. 0 disables locking.
     pub failed_logins: u64,
     /// PASSWORD_LOCK_TIME; -1 is UNBOUNDED.
     pub lock_days: i64,
-    /// When somebody said ACCOUNT UNLOCK, which lifts a block after wrong passwords.
+    /// Time of the last ACCOUNT UNLOCK, which lifts a lock caused by failed logins.
     pub unlocked_ms: i64,
-    /// The passwords that must not come again, the newest first.
+    /// The passwords that must not be reused, newest first.
     pub past: Vec<PastPassword>,
     /// COMMENT and ATTRIBUTE.
     pub attribute: Option<Map<String, Value>>,
 }
 
 impl Terms {
-    /// Whether its use of a server is limited.
+    /// Returns whether any resource limit is set.
     pub fn has_limits(&self) -> bool {
         [self.queries_per_hour, self.updates_per_hour, self.connections_per_hour, self.connections_max]
             != [0; 4]
     }
 
-    /// Whether the password must be changed before anything else, at a time in milliseconds since 1970.
+    /// Returns whether the password has expired at `now_ms`, in milliseconds since the Unix epoch.
     pub fn is_expired(&self, default_lifetime_days: u64, now_ms: i64) -> bool {
         const DAY_MS: u64 = 86_400_000;
         let lifetime_days = self.lifetime_days.unwrap_or(default_lifetime_days);
@@ -93,17 +93,17 @@ impl Terms {
         (!all.is_empty()).then(|| spaced(&Value::Object(all)))
     }
 
-    /// COMMENT and ATTRIBUTE as MySQL prints JSON.
+    /// Returns COMMENT and ATTRIBUTE as JSON in MySQL's format.
     pub fn attribute_text(&self) -> Option<String> {
         self.attribute.as_ref().map(|attribute| spaced(&Value::Object(attribute.clone())))
     }
 }
 
-/// With a blank behind colons and commas.
+/// Formats JSON as MySQL does, with a space after colons and commas.
 fn spaced(value: &Value) -> String {
     match value {
         Value::Object(members) => {
-            // Short names first, as MySQL keeps them.
+            // MySQL orders keys by length first.
             let mut members: Vec<_> = members.iter().collect();
             members.sort_by_key(|(name, _)| (name.len(), *name));
             let member = |(name, value): (&String, &Value)| {

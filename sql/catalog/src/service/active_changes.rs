@@ -1,7 +1,8 @@
-//! The changes of tables that somebody in this server is at.
+//! Registry of the table changes that this server is currently running.
 //!
-//! A table names its change and that one's server until the last step is written, which may not be possible when it is due: the stores
-//! may be away. What names this server and is not listed here was left behind, and is treated as if its server were gone.
+//! A table records its change and the owning server until the last step is committed, which can fail if the
+//! stores are unavailable. A change that names this server but is not registered here has been abandoned, and
+//! is treated as if its server had died.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -10,35 +11,35 @@ use dashmap::DashSet;
 
 use crate::model::TableChange;
 
-/// Whether a change has a record, and its number.
+/// Whether the change has a job record, and its ID.
 type Key = (bool, u64);
 
 fn key(change: &TableChange) -> Key {
     (change.recorded, change.job)
 }
 
-/// All of them.
+/// The table changes running on this server.
 #[derive(Default)]
 pub struct Underway(Arc<DashSet<Key>>);
 
 impl Underway {
-    /// Lists a change, unless somebody else is at it.
+    /// Registers a change. Returns `None` if it is already registered.
     pub fn take(&self, change: TableChange) -> Option<OwnChange> {
         self.0.insert(key(&change)).then(|| OwnChange { change, all: Arc::clone(&self.0) })
     }
 
-    /// Whether somebody is at a change of this server.
+    /// Returns whether a change of this server is registered.
     pub fn has(&self, change: &TableChange) -> bool {
         self.0.contains(&key(change))
     }
 
-    /// How many of them are jobs.
+    /// Returns the number of registered changes that are DDL jobs.
     pub fn jobs(&self) -> usize {
         self.0.iter().filter(|key| key.0).count()
     }
 }
 
-/// A change that is listed as long as this lives.
+/// Holds a change's registration until dropped.
 pub struct OwnChange {
     change: TableChange,
     all: Arc<DashSet<Key>>,

@@ -1,16 +1,20 @@
-//! The catalog of an empty cluster: the databases `mysql` and `test`.
+//! Catalog bootstrap: creates the `mysql` and `test` databases in a new cluster.
 
 use super::Catalog;
 use crate::model::{Change, DatabaseId, DatabaseInfo};
 use rutile_error::Result;
 use rutile_expr::types::Collation;
 
-/// Ids below this one are for what is created here.
+/// IDs below this value are reserved for bootstrap.
 const FIRST_USER_ID: i64 = 100;
 const MYSQL_DATABASE: DatabaseId = DatabaseId(1);
 const TEST_DATABASE: DatabaseId = DatabaseId(2);
 
-/// Creates the databases, unless another server just did.
+/// Creates the initial databases unless another server already has.
+///
+/// # Errors
+///
+/// Fails if the catalog change cannot be committed.
 pub async fn create(catalog: &Catalog) -> Result<()> {
     catalog
         .change(|schema, ids| {

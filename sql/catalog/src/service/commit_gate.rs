@@ -1,7 +1,9 @@
-//! Lets transactions commit what they have written only while every change of their tables waits for them.
+//! Commit-time schema validation: a transaction may commit only while schema changes to its tables are
+//! guaranteed to wait for it.
 //!
-//! A commit's timestamp lies within this server's lease. If the lease was over in between, others may have gone on without this server: it waits
-//! for the next one, and what used tables that have changed since is refused.
+//! The commit timestamp must lie within this server's schema lease. If the lease expired during the
+//! transaction, other servers may have changed the schema without waiting. The commit then waits for a new
+//! lease and fails if any table it used has changed.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,25 +16,32 @@ use super::Catalog;
 use crate::metadata_lock::TouchedTables;
 use rutile_error::{Error, Result};
 
-/// How long a commit waits for this server to be in touch with the others again.
+/// How long a commit waits for the schema lease to be renewed.
 const LEASE_WAIT: Duration = Duration::from_secs(50);
 
-/// The gate of one transaction.
+/// The schema validator of one transaction.
 pub struct SchemaGate {
     catalog: Arc<Catalog>,
-    /// How often others may have gone on without this server when it was known that they have not changed the tables.
+    /// The lease expiration count at which the tables were last known to be unchanged.
     lapses: AtomicU64,
-    /// What it uses; a statement that runs again from its start need not know.
+    /// The tables used by the transaction. `None` for a statement that is simply retried from the start.
     tables: Option<TouchedTables>,
 }
 
 impl SchemaGate {
-    /// `lapses`: those of the lease before the transaction began to use the schema.
+    /// Creates a validator. `lapses` is the lease expiration count from before the transaction first used the
+    /// schema.
     pub fn new(catalog: &Arc<Catalog>, lapses: u64, tables: Option<TouchedTables>) -> Arc<SchemaGate> {
         Arc::new(SchemaGate { catalog: Arc::clone(catalog), lapses: AtomicU64::new(lapses), tables })
     }
 
-    /// Waits until the transaction may be committed, as it seems: better before it has locked its keys than afterwards.
+    /// Waits until the commit is likely to be admitted. Waiting here avoids waiting after prewrite, while
+    /// holding locks.
+    ///
+    /// # Errors
+    ///
+    /// Returns `SchemaOutOfDate` if the lease is not renewed in time, or `SchemaChanged` if a table changed
+    /// while it was expired.
     pub async fn wait(&self) -> Result<()> {
         match self.catalog.has_lease() {
             true if self.catalog.lease().lapses == self.lapses.load(Ordering::Relaxed) => Ok(()),
@@ -63,7 +72,7 @@ impl CommitGate for SchemaGate {
     async fn admits(&self, ts: Timestamp) -> bool {
         let passed = self.pass(ts).await;
         if let Err(error) = &passed {
-            tracing::info!(%error, "a transaction came too late for the schema it used");
+            tracing::info!(%error, "commit rejected by schema validation");
         }
         passed.is_ok()
     }

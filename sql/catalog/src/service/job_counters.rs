@@ -1,4 +1,4 @@
-//! What became of the schema changes that this server has ended, for who watches it.
+//! Counters of the DDL jobs finished by this server, for metrics.
 
 use std::collections::BTreeMap;
 
@@ -7,21 +7,21 @@ use parking_lot::Mutex;
 use crate::model::Change;
 use crate::model::job::Job;
 
-/// Jobs of one kind with one end.
+/// Totals for the jobs of one type and final state.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Ended {
     pub jobs: u64,
     pub milliseconds: u64,
-    /// Rows that were looked at.
+    /// Rows processed.
     pub rows: u64,
 }
 
-/// By kind and end, as ADMIN SHOW DDL JOBS calls them.
+/// Job totals by type and final state, as named by ADMIN SHOW DDL JOBS.
 #[derive(Default)]
 pub struct JobTally(Mutex<BTreeMap<(String, &'static str), Ended>>);
 
 impl JobTally {
-    /// Counts the jobs that end with these changes.
+    /// Counts the jobs that these changes finish.
     pub fn note(&self, changes: &[Change]) {
         let jobs = changes.iter().filter_map(|change| match change {
             Change::PutJob(job) if job.state.is_over() => Some(&**job),
@@ -36,7 +36,7 @@ impl JobTally {
         }
     }
 
-    /// All of them.
+    /// Returns the totals for each job type and final state.
     pub fn all(&self) -> Vec<(String, &'static str, Ended)> {
         let all = self.0.lock();
         all.iter().map(|((kind, end), ended)| (kind.clone(), *end, *ended)).collect()

@@ -1,9 +1,10 @@
-//! The catalog of one server: a cached snapshot of everything, how it is changed, and how it learns of others' changes.
+//! The catalog of one SQL server: the cached schema snapshot, schema changes and schema reload.
 //!
-//! A change is decided by a pure function from the current snapshot to a list of [`Change`]s and written in one optimistic
-//! transaction together with the next schema version. Every change writes the version's key, so two never overlap: the
-//! later one conflicts, refreshes and decides again. A server looks at the version every [`REFRESH_MS`], and more often while a
-//! table is being changed in steps: each step waits until every server has come along ([`self::servers`]).
+//! A schema change is a pure function from the current snapshot to a list of `Change`s, which are written in
+//! one optimistic transaction together with the next schema version. Every change writes the version key, so
+//! changes are serialized: the later one gets a write conflict, reloads and is decided again. Each server
+//! polls the version every `REFRESH_MS`, and more often during an online schema change, because each step
+//! waits for all servers to catch up (see `servers`).
 
 pub mod active_changes;
 pub(crate) mod bootstrap;
@@ -38,51 +39,52 @@ use crate::privilege::AccountSet;
 use rutile_error::panic::contained;
 use rutile_error::{Error, Result};
 
-/// How often a server looks whether another one changed the schema.
+/// Interval at which a server polls the schema version.
 const REFRESH_MS: u64 = 100;
-/// How long a change is tried again after conflicts with others' before it gives up.
+/// How long a schema change is retried after write conflicts.
 const CONFLICTS_MAX: Duration = Duration::from_secs(20);
-/// It is tried so often in any case: the time may have passed while the server stood still, or the stores.
+/// Minimum number of attempts regardless of the timeout, which may have elapsed while this server or the
+/// stores were stalled.
 const TRIES_MIN: u32 = 20;
-/// Between two tries it waits up to this, so that each server has its turn.
+/// Maximum random backoff between attempts, so that every server gets a turn.
 const CONFLICT_PAUSE_MS: u64 = 8;
-/// As [`REFRESH_MS`], while a table is being changed or was a moment ago: changes seldom come alone.
+/// Polling interval during and shortly after a schema change. Schema changes tend to come in bursts.
 const REFRESH_CHANGING_MS: u64 = 10;
-/// How long such a moment is.
+/// How long fast polling continues after a schema change.
 const CHANGES_GO_ON: Duration = Duration::from_secs(3);
-/// How often, while a table is being changed, whether the server that does so still lives.
+/// Interval between checks for schema changes and table locks abandoned by dead servers.
 const RECOVER_MS: u64 = 2_000;
-/// How long a statement waits for that.
+/// How long a statement waits for an expired schema lease to be renewed.
 const CATCH_UP_MAX: Duration = Duration::from_secs(1);
-/// Time the last write takes, at most, when the server stops.
+/// Timeout for deregistering the server at shutdown.
 const FAREWELL: Duration = Duration::from_secs(1);
 
-/// Gives out ids for new databases and tables while a change is decided.
+/// Allocates database and table IDs during a schema change.
 pub struct Ids {
     last: i64,
 }
 
 impl Ids {
-    /// A fresh id.
+    /// Allocates one ID.
     pub fn next_id(&mut self) -> i64 {
         self.last += 1;
         self.last
     }
 
-    /// Ids for a table and its partitions; the first one.
+    /// Allocates consecutive IDs for a table and its partitions, and returns the first.
     pub fn take(&mut self, table: &TableInfo) -> TableId {
         let first = self.next_id();
         self.last += table.ids_taken() - 1;
         TableId(first)
     }
 
-    /// Leaves out what is below an id.
+    /// Skips all IDs below `id`.
     pub fn skip_to(&mut self, id: i64) {
         self.last = self.last.max(id - 1);
     }
 }
 
-/// The catalog as one server sees it.
+/// One SQL server's view of the catalog.
 pub struct Catalog {
     client: Client,
     current: RwLock<SchemaPin>,
@@ -91,19 +93,24 @@ pub struct Catalog {
     next_job: AtomicU64,
     underway: Underway,
     pub tally: JobTally,
-    /// When `current` got its version.
+    /// When the version of `current` was installed.
     installed: Mutex<Instant>,
-    /// Of the accounts in `current`.
+    /// Version of the accounts in `current`.
     accounts_version: AtomicI64,
-    /// One change at a time within this server; others are kept apart by write conflicts.
+    /// Serializes schema changes within this server. Changes from other servers are serialized by write
+    /// conflicts.
     changing: tokio::sync::Mutex<()>,
     stop: CancellationToken,
-    /// The server's entry is gone, or was given up.
+    /// Cancelled once the server has deregistered or failed to.
     left: CancellationToken,
 }
 
 impl Catalog {
-    /// Loads the catalog, creating it in an empty cluster, and keeps it current until [`Catalog::stop`].
+    /// Loads the catalog, bootstrapping it in a new cluster, and refreshes it until [`Catalog::stop`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if the lease thread cannot start, or if registration or bootstrap fails.
     pub async fn start(client: Client) -> Result<Arc<Catalog>> {
         let catalog = Arc::new(Catalog {
             membership: Membership::new(client.clone()),
@@ -127,7 +134,8 @@ impl Catalog {
         Ok(catalog)
     }
 
-    /// Starts the thread that keeps lease and schema current; from then on changes wait for this server.
+    /// Starts the thread that renews the lease and reloads the schema. From then on, schema changes wait for
+    /// this server.
     async fn start_keeper(self: &Arc<Self>) -> Result<()> {
         let failed = |error: std::io::Error| Error::internal(format!("cannot start a thread: {error}"));
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(failed)?;
@@ -135,31 +143,35 @@ impl Catalog {
         let keeper = Arc::clone(self);
         let run = move || runtime.block_on(keeper.keep_current(ready));
         std::thread::Builder::new().name("rutile-lease".to_owned()).spawn(run).map_err(failed)?;
-        started.await.unwrap_or_else(|_| Err(Error::internal("the thread of the lease has ended")))
+        started.await.unwrap_or_else(|_| Err(Error::internal("the schema lease thread has exited")))
     }
 
-    /// Ends the background work, and tells the other servers so.
+    /// Stops the background tasks and deregisters the server.
     pub async fn stop(&self) {
         self.stop.cancel();
         let _ = tokio::time::timeout(FAREWELL, self.left.cancelled()).await;
     }
 
-    /// The newest snapshot this server knows. Whoever changes the schema does not wait for those who look at it.
+    /// Returns the latest cached snapshot. Holding it does not block schema changes.
     pub fn snapshot(&self) -> Arc<InfoSchema> {
         Arc::clone(&self.current.read().schema)
     }
 
-    /// The newest snapshot, for somebody who will use its tables: schema changes wait while this is held.
+    /// Pins the latest snapshot for use by a statement. Schema changes wait while the pin is held.
     pub fn pin(&self) -> SchemaPin {
         self.current.read().clone()
     }
 
-    /// The cluster.
+    /// Returns the client for the key-value cluster.
     pub fn client(&self) -> &Client {
         &self.client
     }
 
-    /// Loads everything if the stored version is another one than ours.
+    /// Reloads the schema if the stored version differs from the cached one.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the catalog cannot be read or decoded.
     pub async fn refresh(&self) -> Result<()> {
         self.refresh_through(&self.client).await
     }
@@ -169,14 +181,23 @@ impl Catalog {
         if newest != self.snapshot().version() { self.reload(client).await } else { Ok(()) }
     }
 
-    /// [`Catalog::refresh`]; whether that brought a newer schema.
+    /// Calls [`Catalog::refresh`] and returns whether it loaded a newer schema.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the catalog cannot be read or decoded.
     pub async fn learn(&self) -> Result<bool> {
         let known = self.snapshot().version();
         self.refresh().await?;
         Ok(self.snapshot().version() > known)
     }
 
-    /// The schema as it was at `ts`, of the tables that are still there: of the others nothing is kept.
+    /// Returns the schema as of `ts`, limited to tables that still exist, because the data of other tables is
+    /// not retained.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the catalog cannot be read at `ts` or decoded.
     pub async fn past(&self, ts: Timestamp) -> Result<Arc<InfoSchema>> {
         let snapshot = self.client.snapshot(ts);
         let current = self.snapshot();
@@ -193,12 +214,12 @@ impl Catalog {
         Ok(Arc::new(schema.with_accounts(Arc::clone(current.accounts()))))
     }
 
-    /// For how long this server has known the present version of the schema.
+    /// Returns the time since this server installed the current schema version.
     pub fn unchanged_for(&self) -> Duration {
         self.installed.lock().elapsed()
     }
 
-    /// Learns of what others have changed, or loads everything.
+    /// Applies the schema diffs since the cached version, or does a full reload.
     async fn reload(&self, client: &Client) -> Result<()> {
         let snapshot = client.snapshot(client.timestamp().await?);
         let known = self.snapshot();
@@ -235,12 +256,16 @@ impl Catalog {
         self.usage.retire(&old);
     }
 
-    /// Which version of the accounts is the newest: what was made from an older one is to be made again.
+    /// Returns the latest accounts version. Privileges computed from an older version must be recomputed.
     pub fn accounts_version(&self) -> i64 {
         self.accounts_version.load(Ordering::Relaxed)
     }
 
-    /// Changes accounts: all of them or, after an error, none. Returns when every server knows.
+    /// Changes accounts atomically and waits until all servers have loaded the change.
+    ///
+    /// # Errors
+    ///
+    /// Returns the error of `change`, or fails if the catalog change cannot be committed.
     pub async fn change_accounts(&self, mut change: impl FnMut(&mut AccountSet) -> Result<()>) -> Result<()> {
         self.change_everywhere(|schema| {
             let mut accounts = AccountSet::clone(schema.accounts());
@@ -255,7 +280,11 @@ impl Catalog {
         .await
     }
 
-    /// Changes the bindings of plans. Returns when every server knows.
+    /// Changes the global plan bindings and waits until all servers have loaded the change.
+    ///
+    /// # Errors
+    ///
+    /// Returns the error of `change`, or fails if the catalog change cannot be committed.
     pub async fn change_bindings(&self, mut change: impl FnMut(&mut Bindings) -> Result<()>) -> Result<()> {
         self.change_everywhere(|schema| {
             let mut bindings = Bindings::clone(schema.bindings());
@@ -266,7 +295,7 @@ impl Catalog {
         .await
     }
 
-    /// Changes what is no table, and waits until every server knows.
+    /// Commits a change that affects no table and waits until all servers have loaded it.
     async fn change_everywhere(
         &self,
         mut decide: impl FnMut(&InfoSchema) -> Result<Vec<Change>>,
@@ -274,18 +303,23 @@ impl Catalog {
         let before = self.snapshot().version();
         let version = self.change(|schema, _| decide(schema)).await?.version();
         if version > before {
-            // A server that is out of touch for longer learns it before it is used again.
+            // A server that is unreachable for longer loses its lease and reloads before it is used again.
             let limit = Duration::from_millis(LEASE_MS);
             if let Err(error) =
                 self.membership.wait_for(&self.usage, &[], version, limit, &Stage::default()).await
             {
-                tracing::warn!(%error, "not all servers know of changed accounts or bindings yet");
+                tracing::warn!(%error, "not all servers have loaded the account or binding change yet");
             }
         }
         Ok(())
     }
 
-    /// Changes the schema. `decide` may run several times, each time on the newest snapshot; an empty list changes nothing.
+    /// Commits a schema change. `decide` may run several times, each time on the latest snapshot. An empty
+    /// list changes nothing.
+    ///
+    /// # Errors
+    ///
+    /// Returns the error of `decide`, a storage error, or `SchemaChanged` if write conflicts persist.
     pub async fn change(
         &self,
         mut decide: impl FnMut(&InfoSchema, &mut Ids) -> Result<Vec<Change>>,
@@ -293,7 +327,12 @@ impl Catalog {
         self.change_knowing(None, |schema, ids, _| decide(schema, ids)).await
     }
 
-    /// The same; `decide` is also told the record of a job, which stays as it is until the change is made.
+    /// Like [`Catalog::change`], but also passes `decide` the record of `job`, which cannot change before the
+    /// commit.
+    ///
+    /// # Errors
+    ///
+    /// Returns the error of `decide`, a storage error, or `SchemaChanged` if write conflicts persist.
     pub async fn change_knowing(
         &self,
         job: Option<JobId>,
@@ -303,7 +342,7 @@ impl Catalog {
         let (begun, mut tries) = (Instant::now(), 0);
         while begun.elapsed() < CONFLICTS_MAX || tries < TRIES_MIN {
             tries += 1;
-            // What is dropped frees room, and few words are written.
+            // Allowed on a full disk: the write is small, and a DROP frees space.
             let options = TxnOptions { even_on_full_disk: true, ..TxnOptions::default() };
             let txn = self.client.begin(options).await?;
             let meta = Meta::new(&txn).await?;
@@ -363,87 +402,109 @@ impl Catalog {
         Err(Error::SchemaChanged)
     }
 
-    /// A transaction, or a statement on its own, begins to use the schema.
+    /// Starts tracking the metadata locks of a transaction or autocommit statement.
     pub fn begin_transaction(&self, connection: u64) -> TransactionSchema {
         self.usage.begin(self.snapshot(), connection)
     }
 
-    /// What this server may do at present without asking the others.
+    /// Returns this server's schema lease.
     pub fn lease(&self) -> Lease {
         self.membership.lease()
     }
 
-    /// Whether that seems to be anything.
+    /// Returns whether the schema lease is valid according to the local clock.
     pub fn has_lease(&self) -> bool {
         self.membership.has_lease()
     }
 
-    /// Waits until this server may commit at `ts`.
+    /// Waits until the schema lease covers a commit at `ts`.
+    ///
+    /// # Errors
+    ///
+    /// Returns `SchemaOutOfDate` if the lease is not renewed within the timeout.
     pub async fn await_lease(&self, ts: Timestamp, limit: Duration) -> Result<Lease> {
         self.membership.await_lease(ts, limit).await
     }
 
-    /// Whether this server does what one of them does for all.
+    /// Returns whether this server is the leader that runs cluster-wide background tasks.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the server registry cannot be read.
     pub async fn leads(&self) -> Result<bool> {
         self.membership.leads().await
     }
 
-    /// This server, as records name it.
+    /// Returns this server's ID as used in catalog records.
     pub fn server_id(&self) -> u64 {
         self.membership.id()
     }
 
-    /// A server that stood still learns first what others have done meanwhile, if they can be reached.
+    /// If the lease has expired, waits briefly for its renewal, so that a stalled server sees the latest
+    /// schema.
     pub async fn catch_up(&self) {
         if !self.has_lease() {
             let _ = self.await_lease(Timestamp::ZERO, CATCH_UP_MAX).await;
         }
     }
 
-    /// The servers whose leases run.
+    /// Returns the IDs of the servers with a valid lease.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the server registry cannot be read or updated.
     pub async fn live_servers(&self) -> Result<Vec<u64>> {
         Ok(self.membership.live().await?.into_iter().map(|(id, _)| id).collect())
     }
 
-    /// The servers that have renewed their leases lately.
+    /// Returns the IDs of the servers that have renewed their lease recently.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the server registry cannot be read or updated.
     pub async fn responding_servers(&self) -> Result<Vec<u64>> {
         self.membership.responding().await
     }
 
-    /// This server runs a job from now on; `None` if it does so already.
+    /// Registers a job as running on this server. Returns `None` if it already is.
     pub fn take_job(&self, job: JobId) -> Option<OwnChange> {
         let (server, job) = (self.server_id(), job.0 as u64);
         self.underway.take(TableChange { server, job, recorded: true, access: Access::All, creates: false })
     }
 
-    /// Whether a change is one of this server that nobody here is at.
+    /// Returns whether a change belongs to this server but no task is running it.
     pub fn has_left(&self, change: &TableChange) -> bool {
         change.server == self.server_id() && !self.underway.has(change)
     }
 
-    /// How many jobs this server runs.
+    /// Returns the number of jobs running on this server.
     pub fn job_count(&self) -> usize {
         self.underway.jobs()
     }
 
-    /// Returns when this server stops.
+    /// Waits until the server stops.
     pub async fn stopped(&self) {
         self.stop.cancelled().await;
     }
 
-    /// A session that will lock tables.
+    /// Creates the identity of a session for LOCK TABLES.
     pub fn new_lock_holder(&self) -> LockHolder {
         LockHolder { server: self.membership.id(), job: self.next_job.fetch_add(1, Ordering::Relaxed) }
     }
 
-    /// A new change of tables that has no record. What is left of it when this is dropped is undone.
+    /// Starts a table change that has no job record. Whatever remains of it when the guard is dropped is
+    /// rolled back.
     pub fn new_change(&self, access: Access) -> OwnChange {
         let (server, job) = (self.server_id(), self.next_job.fetch_add(1, Ordering::Relaxed));
         let change = TableChange { server, job, access, recorded: false, creates: false };
-        self.underway.take(change).expect("no number is given twice")
+        self.underway.take(change).expect("change IDs are unique")
     }
 
-    /// Ends a change that closed tables and left them as they were.
+    /// Ends a change that blocked access to tables without modifying them.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the catalog change cannot be committed.
     pub async fn reopen(&self, own: TableChange) -> Result<()> {
         let is_closed = |table: &TableInfo| table.change.is_some_and(|change| change.is(own));
         self.change(|schema, _| {
@@ -458,8 +519,12 @@ impl Catalog {
         Ok(())
     }
 
-    /// Waits until nobody, in this server or another, uses older definitions of the tables than the newest.
-    /// `stage` tells whom it waits for.
+    /// Waits until no session on any server uses an outdated definition of `tables`. Reports the blocker in
+    /// `stage`.
+    ///
+    /// # Errors
+    ///
+    /// Returns `LockWaitTimeout` after `timeout`, or `SchemaChanged` if none of the tables exists.
     pub async fn wait_for_users(&self, tables: &[TableId], timeout: Duration, stage: &Stage) -> Result<()> {
         let schema = self.snapshot();
         let versions = tables.iter().filter_map(|id| Some(schema.table_by_id(*id)?.1.version));
@@ -467,7 +532,11 @@ impl Catalog {
         self.wait_for_version(version, tables, timeout, stage).await
     }
 
-    /// Waits until nobody, in this server or another, uses definitions of the tables from before `version`.
+    /// Waits until no session on any server uses a definition of `tables` older than `version`.
+    ///
+    /// # Errors
+    ///
+    /// Returns `LockWaitTimeout` after `timeout`, or fails if the server registry cannot be read.
     pub async fn wait_for_version(
         &self,
         version: i64,
@@ -478,7 +547,7 @@ impl Catalog {
         self.membership.wait_for(&self.usage, tables, version, timeout, stage).await
     }
 
-    /// Tells the other servers how old the definitions in use here are.
+    /// Renews the lease and publishes the oldest definitions in use on this server.
     async fn announce(&self, client: &Client) -> Result<()> {
         let in_use = self.usage.in_use(&self.snapshot());
         let Some(renewal) = self.membership.announce(client, in_use).await? else { return Ok(()) };
@@ -489,7 +558,8 @@ impl Catalog {
         Ok(())
     }
 
-    /// One turn: the lease first, for a newer schema may be long to read; then the others learn that it is known here.
+    /// Runs one iteration of the lease loop. The lease is renewed first because a reload can be slow; the
+    /// second announcement publishes the new version.
     async fn keep(&self, client: &Client) -> Result<()> {
         self.announce(client).await?;
         self.refresh_through(client).await?;
@@ -500,7 +570,7 @@ impl Catalog {
         self.snapshot().all_tables().any(|(_, table)| table.change.is_some())
     }
 
-    /// Runs on a thread of its own, over connections of its own: what statements do is not to delay it.
+    /// The lease loop. It has its own thread and connections, so that statements cannot delay it.
     async fn keep_current(self: Arc<Self>, ready: oneshot::Sender<Result<()>>) {
         let client = self.client.apart();
         let first = self.announce(&client).await;
@@ -516,16 +586,16 @@ impl Catalog {
                 () = tokio::time::sleep(Duration::from_millis(pause_ms)) => {}
             }
             if let Err(error) = contained("lease", self.keep(&client)).await {
-                tracing::warn!(%error, "this server's lease or schema cannot be renewed");
+                tracing::warn!(%error, "failed to renew the schema lease or reload the schema");
             }
         }
         if let Err(error) = self.membership.leave(&client).await {
-            tracing::debug!(%error, "the server's entry stays until its lease is over");
+            tracing::debug!(%error, "failed to deregister; the server entry will expire with its lease");
         }
         self.left.cancel();
     }
 
-    /// Undoes, again and again, what servers left undone that are gone.
+    /// Periodically rolls back the unfinished changes of dead servers.
     async fn recover(self: Arc<Self>) {
         loop {
             tokio::select! {
@@ -536,12 +606,12 @@ impl Catalog {
             if (self.is_changing() || is_locked())
                 && let Err(error) = contained("recovery", self.undo_abandoned()).await
             {
-                tracing::warn!(%error, "an abandoned schema change cannot be undone");
+                tracing::warn!(%error, "failed to roll back an abandoned schema change");
             }
         }
     }
 
-    /// Undoes changes and locks of tables whose servers are gone, and changes that were left behind here.
+    /// Rolls back the table changes and locks of dead servers, and changes abandoned on this server.
     async fn undo_abandoned(&self) -> Result<()> {
         let known = self.snapshot();
         let live = self.membership.live().await?;
@@ -551,7 +621,7 @@ impl Catalog {
         let is_undone = |table: &TableInfo| table.change.is_some_and(is_left);
         let abandoned =
             |table: &TableInfo| is_undone(table) || table.locks.iter().any(|lock| gone(lock.holder.server));
-        // What was changed later may be of a server that has come since.
+        // A later change may belong to a server that joined after `live` was read.
         let abandoned = |table: &TableInfo| table.version <= known.version() && abandoned(table);
         if !known.all_tables().any(|(_, table)| abandoned(table)) {
             return Ok(());
@@ -572,7 +642,7 @@ impl Catalog {
     }
 }
 
-/// Milliseconds since 1970.
+/// Returns the milliseconds since the Unix epoch.
 pub fn now_ms() -> i64 {
     let elapsed = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
     elapsed.map_or(0, |elapsed| elapsed.as_millis() as i64)

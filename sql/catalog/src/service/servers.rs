@@ -1,13 +1,17 @@
-//! The SQL servers of a cluster, each with a lease and how old the definitions are that it may still use.
+//! The SQL server registry: each server's schema lease and the oldest table definitions that it may still
+//! use.
 //!
-//! A server writes its entry when it starts, when that changes, and every second; a thread of its own does that, so
-//! that no statement stands before it. The lease is measured in the cluster's timestamps, and what a server commits has a timestamp within
-//! it ([`super::commit_gate`]): others may go on as soon as theirs are later, however slow or far away the server is. Until it has written
-//! its entry again and learnt the newest schema, it commits nothing.
+//! A server writes its entry at startup, whenever the entry changes, and once a second, from a dedicated
+//! thread that statements cannot delay. The lease is measured in cluster timestamps, and every commit
+//! timestamp must lie within it (see `gate`). Other servers can therefore proceed as soon as their timestamps
+//! pass the lease, however slow or isolated its holder is. After its lease expires, a server commits nothing
+//! until it has rewritten its entry and reloaded the schema.
 //!
-//! A server that has not renewed its lease for a moment is silent: others take over what any of them can do, its jobs above all.
+//! A server that has recently missed renewals is *unresponsive*: other servers take over its work, in
+//! particular its DDL jobs.
 //!
-//! The one with the smallest id of those that are not silent does what one server does for all ([`Membership::leads`]).
+//! The responsive server with the smallest ID is the leader and runs cluster-wide tasks
+//! (`Membership::is_leader`).
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -22,58 +26,58 @@ use crate::metadata_lock::{InUse, Usage};
 use crate::model::TableId;
 use rutile_error::{Error, Result};
 
-/// How long an entry counts without being written again.
+/// Duration of the schema lease.
 pub const LEASE_MS: u64 = 6_000;
-/// How old an entry gets.
+/// Interval between lease renewals.
 const RENEW_MS: u64 = 1_000;
-/// A server whose entry is so old is silent.
+/// Age of an entry at which its server counts as unresponsive.
 const SILENT_MS: u64 = 2_000;
-/// How often others' entries are looked at while a change waits for them.
+/// Polling interval while a schema change waits for other servers.
 const WAIT_REMOTE_MS: u64 = 10;
-/// How often this server's own statements and transactions are looked at.
+/// Polling interval while a schema change waits for local statements and transactions.
 const WAIT_LOCAL_MS: u64 = 2;
-/// How often it is told anew whom a change waits for.
+/// Interval between updates of the wait state shown in the process list.
 const SHOW_PAUSE: Duration = Duration::from_millis(100);
 
-/// This server among the others.
+/// This server's membership in the registry.
 pub struct Membership {
     client: Client,
     id: u64,
     started: Instant,
     lease: watch::Sender<Lease>,
-    /// The entry as it was written last.
+    /// The last entry written.
     written: parking_lot::Mutex<Option<Written>>,
 }
 
-/// What this server may assume of its lease.
+/// This server's view of its schema lease.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Lease {
-    /// When it ends, in milliseconds after the server started: where nobody asks for a timestamp.
+    /// Expiration in milliseconds since server start, for checks that have no timestamp.
     ends_ms: u64,
     /// The last timestamp at which this server may commit.
     pub until: Timestamp,
-    /// How often it had none, so that others may have gone on without it.
+    /// Number of times the lease has expired, allowing other servers to change the schema without waiting.
     pub lapses: u64,
 }
 
-/// An entry in the cluster.
+/// An entry that has been written to the registry.
 #[derive(Debug, Clone)]
 struct Written {
-    /// In milliseconds after the server started.
+    /// Time of the write, in milliseconds since server start.
     at_ms: u64,
     entry: ServerEntry,
 }
 
-/// An entry that was written just now.
+/// A lease renewal that has just been written.
 #[derive(Debug)]
 pub struct Renewal {
     written: Written,
-    /// There was none before it, or that was over: the schema may be a newer one than this server knows.
+    /// Whether the previous lease was missing or expired, in which case the cached schema may be outdated.
     pub lapsed: bool,
 }
 
 impl Membership {
-    /// A server that has not told anybody yet.
+    /// Creates the membership of a server that has not registered yet.
     pub fn new(client: Client) -> Membership {
         let id = rand::random_range(1..=i64::MAX as u64);
         Membership {
@@ -85,7 +89,7 @@ impl Membership {
         }
     }
 
-    /// This server's id: random, new with every start.
+    /// Returns this server's ID, chosen randomly at each start.
     pub fn id(&self) -> u64 {
         self.id
     }
@@ -94,17 +98,21 @@ impl Membership {
         self.started.elapsed().as_millis() as u64
     }
 
-    /// What this server may do at present.
+    /// Returns the current lease.
     pub fn lease(&self) -> Lease {
         *self.lease.borrow()
     }
 
-    /// Whether the lease runs, as far as this server's clock tells.
+    /// Returns whether the lease is valid according to the local clock.
     pub fn has_lease(&self) -> bool {
         self.elapsed_ms() < self.lease().ends_ms
     }
 
-    /// Waits until this server may commit at `ts`; fails when it has lost touch with the others for longer than `limit`.
+    /// Waits until the lease covers a commit at `ts`.
+    ///
+    /// # Errors
+    ///
+    /// Returns `SchemaOutOfDate` if the lease is not renewed within `limit`.
     pub async fn await_lease(&self, ts: Timestamp, limit: Duration) -> Result<Lease> {
         let mut lease = self.lease.subscribe();
         let renewed = lease.wait_for(|lease| ts <= lease.until && self.elapsed_ms() < lease.ends_ms);
@@ -114,7 +122,12 @@ impl Membership {
         }
     }
 
-    /// Writes the entry if it says something else or is getting old. The lease runs once [`Membership::hold`] is told.
+    /// Writes the entry if it has changed or is due for renewal. The lease takes effect when the renewal is
+    /// passed to [`Membership::activate`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if a timestamp cannot be obtained or the entry cannot be committed.
     pub async fn announce(&self, client: &Client, in_use: InUse) -> Result<Option<Renewal>> {
         let now_ms = self.elapsed_ms();
         let before = self.written.lock().clone();
@@ -136,7 +149,7 @@ impl Membership {
         Ok(Some(Renewal { written: Written { at_ms: now_ms, entry }, lapsed }))
     }
 
-    /// The lease runs, and this server knows the schema that others may have made without it.
+    /// Activates a renewed lease. After an expiration, the caller must have reloaded the schema first.
     pub fn hold(&self, renewal: Renewal) {
         *self.written.lock() = Some(renewal.written.clone());
         self.lease.send_modify(|lease| {
@@ -146,7 +159,11 @@ impl Membership {
         });
     }
 
-    /// Takes the entry away: the server stops.
+    /// Gives up the lease and deletes the entry at shutdown.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the deletion cannot be committed.
     pub async fn leave(&self, client: &Client) -> Result<()> {
         self.lease.send_modify(|lease| (lease.ends_ms, lease.until) = (0, Timestamp::ZERO));
         let txn = client.begin(optimistic()).await?;
@@ -155,13 +172,19 @@ impl Membership {
         Ok(())
     }
 
-    /// The servers whose leases run, this one included; entries of others that are over are removed.
+    /// Returns the servers with a valid lease, including this one, and deletes the expired entries of other
+    /// servers.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the registry cannot be read or updated.
     pub async fn live(&self) -> Result<Vec<(u64, ServerEntry)>> {
         let ts = self.client.timestamp().await?;
         let mut servers = meta::servers(&self.client.snapshot(ts)).await?;
         let over = |id: u64, entry: &ServerEntry| id != self.id && entry.until_ms < ts.physical_ms();
         for (id, _) in servers.iter().filter(|(id, entry)| over(*id, entry)) {
-            // As of the same moment: an entry that was written again meanwhile stays.
+            // Use the same timestamp as the read, so that a concurrent renewal conflicts and the entry
+            // survives.
             let txn = self.client.begin(TxnOptions { start_ts: Some(ts), ..optimistic() }).await?;
             Meta::new(&txn).await?.delete_server(*id)?;
             match txn.commit().await.map_err(Error::from) {
@@ -173,7 +196,11 @@ impl Membership {
         Ok(servers)
     }
 
-    /// The servers that are not silent, the smallest id first.
+    /// Returns the IDs of the responsive servers in ascending order.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the registry cannot be read or updated.
     pub async fn responding(&self) -> Result<Vec<u64>> {
         let live = self.live().await?;
         let now_ms = self.client.timestamp().await?.physical_ms();
@@ -184,14 +211,22 @@ impl Membership {
         Ok(ids)
     }
 
-    /// Whether this server does what one does for all. For a moment two may believe it: a new one with a smaller id, and the one
-    /// before it.
+    /// Returns whether this server is the leader. Two servers may briefly both believe so: a new one with a
+    /// smaller ID, and the previous leader.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the registry cannot be read or updated.
     pub async fn leads(&self) -> Result<bool> {
         Ok(self.has_lease() && self.responding().await?.first() == Some(&self.id))
     }
 
-    /// Waits until no statement or transaction anywhere uses a definition of one of the tables from before `version`. `stage` tells
-    /// whom it waits for.
+    /// Waits until no statement or transaction on any server uses a definition of `tables` older than
+    /// `version`. Reports the blocker in `stage`.
+    ///
+    /// # Errors
+    ///
+    /// Returns `LockWaitTimeout` after `timeout`, or fails if the registry cannot be read.
     pub async fn wait_for(
         &self,
         usage: &Arc<Usage>,
@@ -229,17 +264,17 @@ impl Membership {
     }
 }
 
-/// Who in another server may use a definition of one of the tables from before `version`.
+/// Describes who on another server may still use a definition of `tables` older than `version`.
 fn holds_up(entry: &ServerEntry, tables: &[TableId], version: i64) -> Option<String> {
     let in_use = entry.in_use.as_ref();
     if let Some(connection) = in_use.and_then(|in_use| in_use.user_of_older(tables, version)) {
         return Some(format!("the transaction of connection {connection} of another SQL server"));
     }
     let schema = in_use.map_or(entry.version, |in_use| in_use.schema);
-    (schema < version).then(|| "another SQL server to learn of it".to_owned())
+    (schema < version).then(|| "another SQL server to load the new schema".to_owned())
 }
 
-/// Tells whom somebody waits for, once that takes long enough to be seen.
+/// Shows the blocker in the process list once the wait is long enough to be noticed.
 struct Shown<'a> {
     stage: &'a Stage,
     guard: Option<StageGuard<'a>>,

@@ -1,4 +1,4 @@
-//! What changes of the catalog write.
+//! Persists schema changes as catalog records.
 
 use std::sync::Arc;
 
@@ -6,7 +6,7 @@ use crate::meta::{Definition, DroppedTable, Meta};
 use crate::model::{Change, InfoSchema, TableId, TableInfo, TableKind};
 use rutile_error::Result;
 
-/// Gives every changed table the version that changes it.
+/// Sets the version of every changed table to `version`.
 pub fn stamp(changes: Vec<Change>, version: i64) -> Vec<Change> {
     changes
         .into_iter()
@@ -21,12 +21,12 @@ pub fn stamp(changes: Vec<Change>, version: i64) -> Vec<Change> {
         .collect()
 }
 
-/// What a table's rows and entries are under.
+/// Returns the IDs under which a table's rows and index entries are stored.
 fn physical_ids(schema: &InfoSchema, id: TableId) -> Vec<TableId> {
     schema.table_by_id(id).map_or_else(|| vec![id], |(_, table)| table.physical_ids())
 }
 
-/// What is kept of a table that is dropped, and of its partitions.
+/// Returns the deletion records for a dropped table and its partitions.
 fn dropped_table(schema: &InfoSchema, id: TableId) -> Vec<DroppedTable> {
     let is_whole = |table: &TableInfo| {
         table.kind == TableKind::Base && !table.change.is_some_and(|change| change.creates)
@@ -43,6 +43,10 @@ fn dropped_table(schema: &InfoSchema, id: TableId) -> Vec<DroppedTable> {
 }
 
 /// Writes changes into a transaction, with what data is to be removed later ([`crate::gc`]).
+///
+/// # Errors
+///
+/// Fails if a record cannot be serialized or the transaction rejects a write.
 pub fn write(meta: &Meta<'_>, schema: &InfoSchema, changes: &[Change]) -> Result<()> {
     let mut dropped = Vec::new();
     for change in changes {

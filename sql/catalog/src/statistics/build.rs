@@ -1,4 +1,4 @@
-//! From a sample of rows to statistics. Pure.
+//! Computes table statistics from a row sample. This module does no I/O.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -18,20 +18,25 @@ use crate::table::constraint::origin_default;
 use crate::table::row;
 use rutile_error::Result;
 
-/// Frequent values kept of a column.
+/// Maximum number of frequent (TopN) values per column.
 const TOP_MAX: usize = 64;
-/// A value counts as frequent from so many of the average value's rows on.
+/// A value is frequent if it occurs this many times as often as the average value.
 const TOP_TIMES_AVERAGE: f64 = 1.5;
-/// In a sample that is not complete, a frequent value was seen at least so often.
+/// Minimum number of occurrences of a frequent value in a partial sample.
 const TOP_SEEN_MIN: u32 = 8;
 const BUCKETS: usize = 256;
-/// Longer values are no frequent ones: they cannot be told apart by their keys.
+/// Maximum size of a frequent value. Longer values may not be distinguishable by their truncated keys.
 const VALUE_BYTES_MAX: usize = 96;
 
-/// What is wanted of a column beside the usual.
+/// The bucket count of each column that has a MySQL histogram (`UPDATE HISTOGRAM`).
 pub type ShownBuckets = HashMap<ColumnId, u32>;
 
-/// The statistics of a table that a sample tells. `shown` are the columns that have a histogram for people.
+/// Computes a table's statistics from a sample. `histograms` lists the columns that also get a MySQL
+/// histogram.
+///
+/// # Errors
+///
+/// Fails if a sampled row cannot be decoded.
 pub fn table(table: &TableInfo, sample: &Sample, shown: &ShownBuckets) -> Result<TableStats> {
     let eval = EvalContext::default();
     let reader = Reader::new(table, sample, &eval);
@@ -64,7 +69,7 @@ fn hasher() -> RandomState {
     RandomState::with_seeds(1, 2, 3, 4)
 }
 
-/// Different values of an index's first column, its first two, and so on; NULLs are equal to each other.
+/// Estimates the NDV of each prefix of an index's columns. NULLs count as equal.
 fn prefixes(index: &IndexInfo, hashes: &HashMap<usize, Vec<u64>>, reader: &Reader<'_>) -> Vec<f64> {
     let (rows, share) = (reader.sample.len(), reader.sample.share());
     let mut together = vec![0u64; rows];
@@ -86,12 +91,12 @@ fn prefixes(index: &IndexInfo, hashes: &HashMap<usize, Vec<u64>>, reader: &Reade
     found
 }
 
-/// The rows of a sample, one after the other.
+/// Row-by-row access to a sample.
 struct Reader<'a> {
     table: &'a TableInfo,
     sample: &'a Sample,
     eval: &'a EvalContext,
-    /// Of each row its block.
+    /// The block index of each row.
     blocks: Vec<u32>,
     rows: Vec<&'a rutile_client::KvPair>,
 }
@@ -110,7 +115,7 @@ impl<'a> Reader<'a> {
         self.sample.blocks[self.blocks[row] as usize].weight
     }
 
-    /// A value and how many bytes it takes.
+    /// Returns a column value and its encoded size in bytes.
     fn value(&self, offset: usize, row: usize) -> Result<(Datum, usize)> {
         let (column, pair) = (&self.table.columns[offset], self.rows[row]);
         if self.table.handle == (HandleKind::Int { offset }) {
@@ -126,24 +131,24 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// The values of one column.
+/// The sampled values of one column.
 struct Values {
     offset: usize,
-    /// Keys of the values that are not NULL with their rows; sorted.
+    /// The keys of the non-NULL values with their row indexes, sorted.
     keys: Vec<(Vec<u8>, u32)>,
-    /// Rows of the table that have NULL.
+    /// Estimated number of NULLs in the table.
     nulls: f64,
     bytes: f64,
     weight: f64,
 }
 
-/// Equal values: a part of the keys.
+/// A run of equal values in the sorted keys.
 struct Run {
     start: usize,
     len: usize,
-    /// Rows of the table.
+    /// Estimated number of table rows with the value.
     weight: f64,
-    /// Blocks with the value.
+    /// Number of blocks that contain the value.
     blocks: usize,
 }
 
@@ -171,7 +176,7 @@ impl Values {
         Ok(values)
     }
 
-    /// By row; 0 for NULL.
+    /// Returns the hash of each row's value; 0 for NULL.
     fn hashes(&self, rows: usize) -> Vec<u64> {
         let (state, mut hashes) = (hasher(), vec![0; rows]);
         self.keys.iter().for_each(|(key, row)| hashes[*row as usize] = state.hash_one(key));
@@ -181,7 +186,7 @@ impl Values {
     fn runs(&self, reader: &Reader<'_>) -> Vec<Run> {
         let (mut runs, mut start) = (Vec::new(), 0);
         for equal in self.keys.chunk_by(|a, b| a.0 == b.0) {
-            // Rows of a run are in order, and so are their blocks.
+            // The rows of a run are sorted, and so are their blocks.
             let blocks = equal.chunk_by(|a, b| reader.blocks[a.1 as usize] == reader.blocks[b.1 as usize]);
             let weight = equal.iter().map(|(_, row)| reader.weight(*row as usize)).sum();
             runs.push(Run { start, len: equal.len(), weight, blocks: blocks.count() });
@@ -238,11 +243,11 @@ impl Values {
         self.keys[place].1 as usize
     }
 
-    /// Places of the runs of frequent values, in order.
+    /// Returns the indexes of the runs of frequent values, in ascending order.
     fn frequent(&self, runs: &[Run], reader: &Reader<'_>) -> Result<Vec<usize>> {
         let average = self.keys.len() as f64 / runs.len().max(1) as f64;
         let complete = reader.sample.complete;
-        // Few values, all seen often enough: each is known by itself.
+        // With few distinct values, every value that was sampled often enough is tracked individually.
         let few = runs.len() <= TOP_MAX;
         let mut found: Vec<usize> = (0..runs.len())
             .filter(|place| {
@@ -264,7 +269,8 @@ impl Values {
         Ok(short)
     }
 
-    /// Buckets of about as many rows each. `ndv` is that of these runs in the whole table.
+    /// Builds an equi-depth histogram of `runs`. `ndv` is the estimated number of such values in the whole
+    /// table.
     fn histogram(&self, runs: &[&Run], ndv: f64, total: f64, reader: &Reader<'_>) -> Result<Histogram> {
         let weight: f64 = runs.iter().map(|run| run.weight).sum();
         let depth = weight / BUCKETS as f64;
@@ -295,7 +301,7 @@ impl Values {
         Ok(Histogram { buckets })
     }
 
-    /// Of the values' ranks with the rows' places.
+    /// Returns the correlation between the values' ranks and the rows' positions.
     fn correlation(&self, runs: &[Run]) -> f64 {
         let n = self.keys.len() as f64;
         if self.keys.len() < 2 || runs.len() < 2 {
@@ -327,7 +333,7 @@ fn is_unique(table: &TableInfo, offset: usize) -> bool {
         })
 }
 
-/// A long value's beginning.
+/// Truncates a long value to `VALUE_BYTES_MAX`.
 fn cut(value: Datum) -> Datum {
     match value {
         Datum::String(text) if text.len() > VALUE_BYTES_MAX => {
@@ -355,10 +361,10 @@ mod tests {
     use crate::system_schema;
     use crate::table::Handle;
 
-    /// `id` is the key; `near` follows it, ten rows a value; `far` has 100 values anywhere; `flag` is 1 in one row of a hundred,
-    /// NULL in every tenth, else 0.
+    /// Column 0 is the handle. Column 1 follows it, with ten rows per value. Column 2 has 100 scattered
+    /// values. Column 3 is 1 in one row of a hundred, NULL in every tenth, and 0 otherwise.
     fn table() -> TableInfo {
-        let (_, tables) = system_schema::databases().next().expect("there are some");
+        let (_, tables) = system_schema::databases().next().expect("a system database exists");
         let mut table = TableInfo::clone(&tables[0]);
         table.id = TableId(7);
         table.columns.truncate(4);
@@ -399,7 +405,7 @@ mod tests {
             held: Arc::<Memory>::default().reserve(),
         };
         let shown = ShownBuckets::from([(table.columns[3].id, 8)]);
-        let stats = super::table(&table, &sample, &shown).expect("it can be read");
+        let stats = super::table(&table, &sample, &shown).expect("the sample decodes");
         assert_eq!((stats.rows, stats.version), (10_000.0, 5));
         let ndvs: Vec<f64> = (0..4).map(|offset| column(&stats, &table, offset).ndv).collect();
         assert_eq!(ndvs, [10_000.0, 1_000.0, 100.0, 2.0]);
@@ -409,14 +415,14 @@ mod tests {
         assert_eq!(top.len(), 2);
         assert!(top[0].0 == Datum::Int(0) && (top[0].1 - 0.89).abs() < 1e-9);
         assert!(top[1].0 == Datum::Int(1) && (top[1].1 - 0.01).abs() < 1e-9);
-        let json = flag.shown.clone().expect("it was asked for").json;
+        let json = flag.shown.clone().expect("the histogram was requested").json;
         assert!(json.contains("\"singleton\"") && json.contains("[[0,0.89],[1,0.9]]"), "{json}");
         assert!(column(&stats, &table, 1).correlation > 0.99);
         assert!(column(&stats, &table, 2).correlation.abs() < 0.1);
         let spread: f64 =
             column(&stats, &table, 1).histogram.buckets.iter().map(|bucket| bucket.fraction).sum();
         assert!((spread - 1.0).abs() < 1e-9, "{spread}");
-        // The stored form says the same.
+        // The stored form round-trips.
         assert_eq!(StoredStats::of(&stats).stats(&table), stats);
     }
 
@@ -435,7 +441,7 @@ mod tests {
             ts: Timestamp(5),
             held: Arc::<Memory>::default().reserve(),
         };
-        let stats = super::table(&table, &sample, &ShownBuckets::new()).expect("it can be read");
+        let stats = super::table(&table, &sample, &ShownBuckets::new()).expect("the sample decodes");
         let near = |offset: usize, wanted: f64| {
             let found = column(&stats, &table, offset).ndv;
             assert!((found - wanted).abs() < wanted * 0.1, "{found} is not {wanted}");

@@ -1,30 +1,30 @@
-//! How many different values a table has, from a sample of blocks of neighbouring rows.
+//! Estimates the number of distinct values (NDV) from a sample of blocks of adjacent rows.
 //!
-//! Rows of one block are not independent: where values follow the order of the keys, a value's rows lie in one block. So a
-//! value counts once per block it was seen in, and the estimator Duj1 (Haas et al., VLDB '95) is applied to these: with `d`
-//! values in `n` places, `f1` of them in one place only, of a share `q` of all rows, there are `d / (1 − (1 − q) · f1 / n)`.
+//! The rows of one block are not independent: if values follow the key order, all rows of a value fall in one
+//! block. So a value is counted once per block in which it occurs, and the Duj1 estimator (Haas et al., VLDB
+//! '95) is applied to those counts. With `d` values in `n` occurrences, `f1` of them occurring once, and a
+//! sampling rate `q`, the estimate is `d / (1 − (1 − q) · f1 / n)`.
 
-/// What a sample has of different values.
+/// The counts from a sample that the NDV estimate needs.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub struct Seen {
-    /// Different values.
+    /// Number of distinct values in the sample.
     pub values: usize,
-    /// Sum over the values of the blocks each was seen in.
+    /// Sum, over all values, of the number of blocks that contain the value.
     pub places: usize,
-    /// Values that were seen in one block only.
+    /// Number of values that occur in exactly one block.
     pub lone: usize,
 }
 
 impl Seen {
-    /// A value that was seen in so many blocks.
+    /// Records a value that occurs in `blocks` blocks.
     pub fn add(&mut self, blocks: usize) {
         self.values += 1;
         self.places += blocks;
         self.lone += usize::from(blocks == 1);
     }
 
-    /// Different values in the whole table, of which a share of `sampled` rows (above 0, up to 1) was looked at; at most
-    /// `rows_max`.
+    /// Estimates the NDV of the whole table, capped at `rows_max`. `sample_rate` is in `(0, 1]`.
     pub fn estimate(&self, sampled: f64, rows_max: f64) -> f64 {
         let seen = self.values as f64;
         if sampled >= 1.0 || self.places == 0 {

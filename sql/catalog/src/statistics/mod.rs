@@ -1,13 +1,16 @@
-//! What is known of the values in a table: how many rows, how many different values, which are frequent, how they are spread.
+//! Table statistics for the optimizer: row counts, numbers of distinct values (NDV), most frequent values and
+//! histograms.
 //!
-//! - [`model`] is the knowledge itself, immutable; [`selectivity`] is what follows from it for conditions, `shares` for the values of one column;
-//! - [`sample`] reads rows of a table, spread over its keys, and [`build`] makes the knowledge out of them (pure);
-//! - [`store`] is its form in the cluster, under `mstat`;
-//! - [`Statistics`] is one server's cache of it and counts what this server's commits change; [`worker`] keeps both current:
-//!   it writes the counts to the cluster, learns what other servers wrote, and analyzes tables that have changed much.
+//! - `model` defines the immutable statistics. `selectivity` estimates conditions from them, using
+//!   `histogram` for one column's values.
+//! - `sample` samples a table's rows across its key range, and `build` computes statistics from a sample
+//!   without I/O.
+//! - `store` persists statistics in the cluster under the `mstat` prefix.
+//! - [`Statistics`] is one server's cache, which also counts the rows that this server's commits change.
+//! - `worker` flushes those counts, loads what other servers wrote, and runs auto-analyze.
 //!
-//! A table that was never analyzed has guesses ([`TableStats::guess`]). Knowledge that is out of date stays in use, scaled to the
-//! present number of rows, until there is newer.
+//! A table that was never analyzed has pseudo statistics (`TableStats::pseudo`). Outdated statistics remain
+//! in use, scaled to the current row count, until the table is analyzed again.
 
 pub mod build;
 mod distinct;

@@ -1,7 +1,8 @@
-//! Statistics of one table, immutable once made.
+//! The statistics of one table, immutable once built.
 //!
-//! Fractions are of the table's rows and lie in 0..=1. Values are kept twice: as themselves, for people, and as the ascending
-//! memcomparable bytes of an index key (cut to [`KEY_BYTES_MAX`]), which order as the values do, whatever the collation.
+//! Fractions are relative to the table's row count and lie in `0..=1`. Each value is stored twice: as a datum
+//! for display, and as an ascending memcomparable key (truncated to [`KEY_BYTES_MAX`]) that sorts like the
+//! value under any collation.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -12,56 +13,57 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::{ColumnId, IndexId, TableInfo};
 
-/// Rows a table is taken to have when nothing is known of it.
+/// Row count assumed for a table without statistics.
 pub const ROWS_GUESS: f64 = 10_000.0;
-/// A table that was never analyzed counts as no smaller, however few rows it had when somebody looked.
+/// Minimum row count assumed for a table that was never analyzed, however few rows were counted.
 pub const ROWS_GUESS_MIN: f64 = 1_000.0;
-/// Rows that share one value of a column, when nothing is known of it.
+/// Rows per distinct value assumed for a column without statistics.
 pub const ROWS_PER_VALUE_GUESS: f64 = 10.0;
-/// From this share of different values on a column's new rows have new values.
+/// Ratio of NDV to rows above which new rows are assumed to bring new values.
 const NEARLY_UNIQUE: f64 = 0.2;
-/// Keys are cut to so many bytes: what is longer is told apart by its beginning.
+/// Maximum key length. Longer values are distinguished only by their prefix.
 pub const KEY_BYTES_MAX: usize = 128;
 
-/// What is known of a table.
+/// The statistics of a table.
 #[derive(Debug, Clone, PartialEq)]
 pub struct TableStats {
-    /// Rows at present, as far as known.
+    /// Estimated current row count.
     pub rows: f64,
-    /// When it was analyzed, as a timestamp; 0 for guesses.
+    /// Timestamp of the analysis; 0 for pseudo statistics.
     pub version: u64,
-    /// Rows when it was analyzed.
+    /// Row count at the time of the analysis.
     pub analyzed_rows: f64,
-    /// Rows inserted, changed and deleted since.
+    /// Number of rows inserted, updated and deleted since the analysis.
     pub modified: f64,
     pub columns: Arc<HashMap<ColumnId, ColumnStats>>,
-    /// For each index: how many different values its first column has, its first two together, and so on.
+    /// For each index, the NDV of each prefix of its columns.
     pub indexes: Arc<HashMap<IndexId, Vec<f64>>>,
 }
 
-/// What is known of a column's values.
+/// The statistics of a column.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct ColumnStats {
-    /// Different values, NULL not counted; at least 1 if there is any value.
+    /// Number of distinct non-NULL values; at least 1 if there is any.
     pub ndv: f64,
-    /// NULLs among the rows.
+    /// Fraction of rows that are NULL.
     pub null_fraction: f64,
-    /// Bytes of a value as it is stored, NULLs counted as 0.
+    /// Average stored size of a value, counting NULL as 0.
     pub average_bytes: f64,
-    /// The most frequent values, the most frequent first. They are not in the histogram.
+    /// The most frequent values, in descending frequency. They are excluded from the histogram.
     pub top_n: Vec<TopValue>,
-    /// The other values.
+    /// The distribution of the remaining values.
     pub histogram: Histogram,
-    /// How the order of the values agrees with that of the handles: 1 is the same order, -1 the opposite, 0 none.
+    /// Correlation between value order and handle order: 1 for the same order, -1 for the reverse, 0 for
+    /// none.
     pub correlation: f64,
-    /// The histogram that ANALYZE TABLE … UPDATE HISTOGRAM asked for.
+    /// The histogram requested by `ANALYZE TABLE … UPDATE HISTOGRAM`.
     pub shown: Option<ShownHistogram>,
 }
 
 /// A histogram as information_schema.COLUMN_STATISTICS shows it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ShownHistogram {
-    /// As many as were asked for.
+    /// The requested number of buckets.
     pub buckets: u32,
     /// MySQL's JSON document.
     pub json: String,
@@ -72,33 +74,34 @@ pub struct ShownHistogram {
 pub struct TopValue {
     pub value: Datum,
     pub key: Vec<u8>,
-    /// Of the rows.
+    /// Fraction of rows with this value.
     pub fraction: f64,
 }
 
-/// Equal-depth buckets in the order of values.
+/// An equi-depth histogram, with buckets in value order.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Histogram {
     pub buckets: Vec<Bucket>,
 }
 
-/// Values from `low` to `high`, both included.
+/// A histogram bucket of the values from `low` to `high`, inclusive.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Bucket {
     pub low: Datum,
     pub high: Datum,
     pub low_key: Vec<u8>,
     pub high_key: Vec<u8>,
-    /// Of the rows.
+    /// Fraction of rows in the bucket.
     pub fraction: f64,
-    /// Of the rows: those equal to `high`.
+    /// Fraction of rows equal to `high`.
     pub high_fraction: f64,
-    /// Different values.
+    /// Number of distinct values in the bucket.
     pub ndv: f64,
 }
 
 impl TableStats {
-    /// What to assume of a table that was never analyzed: `rows` if somebody has counted them, roughly.
+    /// Returns pseudo statistics for a table that was never analyzed. `rows` is its approximate row count, if
+    /// known.
     pub fn guess(rows: Option<f64>) -> TableStats {
         let rows = rows.map_or(ROWS_GUESS, |rows| rows.max(ROWS_GUESS_MIN));
         TableStats {
@@ -111,18 +114,18 @@ impl TableStats {
         }
     }
 
-    /// Whether nobody has looked at the values.
+    /// Returns whether these are pseudo statistics.
     pub fn is_guess(&self) -> bool {
         self.version == 0
     }
 
-    /// The same knowledge of a table that has grown or shrunk meanwhile.
+    /// Returns a copy with updated row and modification counts.
     #[must_use]
     pub fn scaled(&self, rows: f64, modified: f64) -> TableStats {
         TableStats { rows: rows.max(0.0), modified, ..self.clone() }
     }
 
-    /// How far the knowledge still holds, in percent of the rows that did not change since.
+    /// Returns the percentage of rows that have not been modified since the analysis.
     pub fn healthy_percent(&self) -> f64 {
         match self.is_guess() {
             true => 0.0,
@@ -137,19 +140,19 @@ impl TableStats {
         }
     }
 
-    /// What a column's number of values is to be multiplied by: a column of (nearly) unique values has gained some with each new
-    /// row, another one has not.
+    /// Returns the factor by which a column's NDV has grown since the analysis. A nearly unique column grows
+    /// with the table; other columns do not.
     pub(super) fn growth(&self, column: &ColumnStats) -> f64 {
         let nearly_unique = column.ndv > NEARLY_UNIQUE * self.analyzed_rows;
         if nearly_unique { (self.rows / self.analyzed_rows.max(1.0)).max(1.0) } else { 1.0 }
     }
 
-    /// What is known of the column at an offset.
+    /// Returns the statistics of the column at `offset`.
     pub fn column(&self, table: &TableInfo, offset: usize) -> Option<&ColumnStats> {
         self.columns.get(&table.columns.get(offset)?.id)
     }
 
-    /// How many different values a column has, NULL not counted; at least 1.
+    /// Estimates a column's number of distinct non-NULL values; at least 1.
     pub fn ndv(&self, table: &TableInfo, offset: usize) -> f64 {
         let rows = self.rows.max(1.0);
         if let Some(column) = self.column(table, offset) {
@@ -164,7 +167,7 @@ impl TableStats {
         (rows / ROWS_PER_VALUE_GUESS).max(1.0)
     }
 
-    /// Bytes of a row that a reader of these columns handles.
+    /// Estimates the size in bytes of a row with these columns.
     pub fn row_bytes(&self, table: &TableInfo, offsets: &[usize]) -> f64 {
         let bytes = |offset: &usize| self.column(table, *offset).map_or(8.0, |column| column.average_bytes);
         offsets.iter().map(bytes).sum()
@@ -172,27 +175,27 @@ impl TableStats {
 }
 
 impl ColumnStats {
-    /// Rows, of all, that have a frequent value.
+    /// Returns the fraction of rows that have one of the frequent values.
     pub fn top_fraction(&self) -> f64 {
         self.top_n.iter().map(|top| top.fraction).sum()
     }
 
-    /// Rows, of all, with one value, if it is none of the frequent ones.
+    /// Returns the average fraction of rows per value, among the values that are not frequent.
     pub fn other_fraction(&self) -> f64 {
         let others = (self.ndv - self.top_n.len() as f64).max(1.0);
         ((1.0 - self.null_fraction - self.top_fraction()).max(0.0) / others).clamp(0.0, 1.0)
     }
 
-    /// Rows, of all, with any one value.
+    /// Returns the average fraction of rows per value.
     pub fn average_fraction(&self) -> f64 {
         ((1.0 - self.null_fraction) / self.ndv.max(1.0)).clamp(0.0, 1.0)
     }
 }
 
-/// A value of a column as bytes that order as the values do; `None` for what has no place there.
+/// Encodes a column value as a memcomparable key, or returns `None` if it cannot be encoded.
 pub fn key_of(value: &Datum, ty: &FieldType) -> Option<Vec<u8>> {
     let mut key = Vec::with_capacity(16);
-    // What lies behind so many characters is cut off anyway.
+    // Characters beyond this prefix would be truncated anyway.
     let part = KeyPart { prefix_len: Some(KEY_BYTES_MAX as u32), ..KeyPart::new(ty) };
     index_key::encode(value, &part, &mut key).ok()?;
     key.truncate(KEY_BYTES_MAX);

@@ -1,7 +1,8 @@
-//! Rows of a table, some or all, in the order of their keys.
+//! Row sampling for ANALYZE.
 //!
-//! A table of up to [`ROWS_MAX`] rows is read whole. Of a larger one, blocks of neighbouring rows are read at places that divide
-//! the space between its first and last key evenly; how densely the keys lie in each says how many rows there are.
+//! A table of up to [`ROWS_MAX`] rows is read completely. From a larger table, blocks of adjacent rows are
+//! read at evenly spaced points between its first and last key. The key density in each block gives an
+//! estimate of the row count.
 
 use std::sync::Arc;
 
@@ -15,20 +16,20 @@ use crate::model::{HandleKind, TableInfo};
 use crate::table::row;
 use rutile_error::Result;
 
-/// Rows of a sample; a table of so many is read whole.
+/// Maximum number of rows in a sample. Tables up to this size are read completely.
 pub const ROWS_MAX: usize = 100_000;
-/// Bytes of a sample, roughly; fewer where memory is scarce.
+/// Approximate maximum size of a sample; lower if the memory quota is small.
 const BYTES_MAX: usize = 128 << 20;
-/// Places where blocks begin.
+/// Number of blocks in a sample.
 const BLOCKS: usize = 250;
-/// Blocks read at a time.
+/// Number of blocks read concurrently.
 const PARALLEL: usize = 4;
 
-/// Neighbouring rows.
+/// A block of adjacent sampled rows.
 #[derive(Debug, Clone)]
 pub struct Block {
     pub pairs: Vec<KvPair>,
-    /// How many rows of the table each of them stands for.
+    /// Number of table rows that each sampled row represents.
     pub weight: f64,
 }
 
@@ -39,39 +40,44 @@ impl Block {
     }
 }
 
-/// Rows of a table.
+/// A sample of a table's rows.
 #[derive(Debug)]
 pub struct Sample {
-    /// In the order of keys.
+    /// The blocks, in key order.
     pub blocks: Vec<Block>,
-    /// Rows of the table.
+    /// Estimated row count of the table.
     pub rows: f64,
-    /// All rows are in it, so that every count is exact.
+    /// Whether the sample contains all rows, so that all counts are exact.
     pub complete: bool,
-    /// What it is a snapshot of.
+    /// Timestamp of the snapshot that was sampled.
     pub ts: Timestamp,
-    /// Its memory.
+    /// The memory reserved for the sample.
     pub held: Reservation,
 }
 
 impl Sample {
-    /// Rows in it.
+    /// Returns the number of sampled rows.
     pub fn len(&self) -> usize {
         self.blocks.iter().map(|block| block.pairs.len()).sum()
     }
 
-    /// Whether there is no row in it.
+    /// Returns whether the sample has no rows.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// What share of the table's rows it holds; above 0, up to 1.
+    /// Returns the fraction of the table's rows that were sampled, in `(0, 1]`.
     pub fn share(&self) -> f64 {
         if self.complete { 1.0 } else { (self.len() as f64 / self.rows.max(1.0)).clamp(1e-9, 1.0) }
     }
 }
 
-/// A sample of a table as it is now. `counted` is what the counters say of its rows, if they say anything.
+/// Samples a table at the current timestamp. `counted` is its row count according to the modification
+/// counters, if known.
+///
+/// # Errors
+///
+/// Fails if the memory quota is exceeded or a read from the cluster fails.
 pub async fn read(
     client: &Client,
     table: &TableInfo,
@@ -117,7 +123,7 @@ pub async fn read(
 
 struct Pairs {
     pairs: Vec<KvPair>,
-    /// There is more in the range.
+    /// Whether the scan stopped at a limit, so that the range may have more rows.
     stopped: bool,
 }
 
@@ -178,7 +184,7 @@ async fn spread(
     }
     blocks.retain(|block| !block.pairs.is_empty());
     let estimated: f64 = blocks.iter().map(|block| block.pairs.len() as f64 * block.weight).sum();
-    // Where keys are no numbers their density says little.
+    // Key density is a poor estimate for non-integer handles.
     let rows = match counted {
         Some(counted) if !complete && table.handle == HandleKind::Common => counted.max(1.0),
         _ => estimated,
@@ -188,7 +194,11 @@ async fn spread(
     Ok((blocks, rows, complete))
 }
 
-/// Cuts a range into up to `count` parts that have about as many rows, as far as the keys tell.
+/// Splits a range into up to `count` parts of equal key width, as an approximation of equal row counts.
+///
+/// # Errors
+///
+/// Fails if the first or last key of the range cannot be read.
 pub async fn cut(snapshot: &Snapshot, range: KeyRange, count: usize) -> Result<Vec<KeyRange>> {
     let ends = (end_key(snapshot, &range, false).await?, end_key(snapshot, &range, true).await?);
     let (Some(first), Some(last)) = ends else { return Ok(Vec::new()) };
@@ -203,7 +213,7 @@ pub async fn cut(snapshot: &Snapshot, range: KeyRange, count: usize) -> Result<V
     Ok(parts)
 }
 
-/// The keys between two as numbers: the 8 bytes behind what the two have in common.
+/// Maps the keys between two bounds to numbers, using the 8 bytes after their common prefix.
 struct Space {
     prefix: Vec<u8>,
     low: u64,
@@ -230,14 +240,15 @@ impl Space {
         [self.prefix.as_slice(), &number.to_be_bytes()].concat().into()
     }
 
-    /// Up to `count` numbers that divide the space evenly, from its low end on.
+    /// Returns up to `count` evenly spaced numbers, starting at the low end.
     fn places(&self, count: usize) -> Vec<u64> {
         let width = u128::from(self.high - self.low) + 1;
         let count = (count as u128).min(width);
         (0..count).map(|i| self.low + (width * i / count) as u64).collect()
     }
 
-    /// How many rows each of `pairs` stands for, which are the first ones between two numbers.
+    /// Estimates how many rows each of `pairs` represents, given that they are the first rows between `from`
+    /// and `to`.
     fn rows_of_each(&self, pairs: &[KvPair], from: u64, to: u64) -> f64 {
         let (Some(first), Some(last)) = (pairs.first(), pairs.last()) else { return 1.0 };
         let covered = self.number(&last.key).saturating_sub(self.number(&first.key)) as f64;
@@ -262,7 +273,7 @@ mod tests {
         assert_eq!(keys.len(), 4);
         assert!(keys[0].starts_with(&pair(100).key));
         assert!(keys.windows(2).all(|two| two[0] < two[1]) && keys[3] < pair(1099).key);
-        // No more places than keys.
+        // There are no more split points than keys.
         assert_eq!(Space::between(&pair(5).key, &pair(5).key).places(4).len(), 1);
     }
 

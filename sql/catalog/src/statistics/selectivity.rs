@@ -1,8 +1,9 @@
-//! What part of a table's rows conditions keep.
+//! Selectivity estimation: the fraction of a table's rows that pass its filters.
 //!
-//! Conditions on one column are taken together (a range has two ends), those on several columns as nearly independent: the most
-//! selective counts whole, the next by its square root, and so on, because columns of one row seldom know nothing of each
-//! other. A value that is not known at plan time (a parameter) counts as an average value of its column.
+//! Conditions on one column are combined, for example into a range. Different columns are combined with
+//! exponential backoff, because columns are rarely independent: the most selective counts fully, the next by
+//! its square root, and so on. A value that is unknown at plan time (a parameter) is treated as an average
+//! value of its column.
 
 use rutile_expr::convert;
 use rutile_expr::convert::assignment;
@@ -14,22 +15,23 @@ use super::model::{ColumnStats, TableStats, key_of};
 use super::shares::End;
 use crate::model::TableInfo;
 
-/// Of a condition of which nothing is known.
+/// Selectivity of a condition that cannot be estimated.
 const UNKNOWN_PART: f64 = 0.8;
-/// Of a comparison with a value that is not known.
+/// Selectivity of a comparison with an unknown value.
 const RANGE_PART: f64 = 1.0 / 3.0;
-/// Of a range with two ends that are not known.
+/// Selectivity of a range with two unknown bounds.
 const CLOSED_RANGE_PART: f64 = 1.0 / 40.0;
-/// Of an element that an array must have.
+/// Selectivity of a JSON array membership test.
 const ELEMENT_PART: f64 = 0.01;
-/// Of `LIKE '%x%'`.
+/// Selectivity of `LIKE '%x%'`.
 const INNER_LIKE_PART: f64 = 0.1;
-/// No condition keeps less than so many rows of a table of any size: counts are never certain.
+/// Minimum estimated row count, because statistics can never prove that no row matches.
 const ROWS_MIN: f64 = 0.5;
-/// Of the conditions on several columns so many count; the others are taken to follow from them.
+/// Maximum number of factors that are multiplied. Further conditions are assumed to be implied by these.
 const FACTORS_MAX: usize = 4;
 
-/// What part of the rows passes all `filters`. `offset_of` tells where a column id of the filters stands in the table.
+/// Estimates the fraction of rows that pass all `filters`. `offset_of` maps a column id to its offset in the
+/// table.
 pub fn of(
     stats: &TableStats,
     table: &TableInfo,
@@ -40,7 +42,7 @@ pub fn of(
     all.part().max((ROWS_MIN / stats.rows.max(1.0)).min(1.0)).min(1.0)
 }
 
-/// What estimates rest on.
+/// The statistics and table definition that estimates are based on.
 #[derive(Clone, Copy)]
 struct Known<'a> {
     stats: &'a TableStats,
@@ -54,9 +56,9 @@ struct OnColumn {
     offset: usize,
     low: Option<End>,
     high: Option<End>,
-    /// Of equalities, lists, NULL tests, patterns: the least counts.
+    /// The lowest selectivity among the column's equalities, lists, NULL tests and patterns.
     part: Option<f64>,
-    /// One of them is an equality.
+    /// Whether one of the conditions is an equality.
     point: bool,
 }
 
@@ -64,7 +66,7 @@ struct Conjunction<'a> {
     known: Known<'a>,
     columns: Vec<OnColumn>,
     others: Vec<f64>,
-    /// Of conditions about which nothing is known.
+    /// Number of conditions that cannot be estimated.
     unknown: i32,
 }
 
@@ -112,7 +114,7 @@ impl<'a> Conjunction<'a> {
         }
     }
 
-    /// `column < value` and its kin, BETWEEN.
+    /// Adds a range comparison or BETWEEN. Returns false if `call` is neither.
     fn add_range(&mut self, call: &Call) -> bool {
         let known = self.known;
         match (call.func.name, call.args.as_slice()) {
@@ -159,7 +161,8 @@ impl<'a> Conjunction<'a> {
         part * UNKNOWN_PART.powi(self.unknown)
     }
 
-    /// Columns that an index counts together and that are all equated: their part as one, in place of their own ones.
+    /// If an index prefix of several columns is fixed by equalities, removes those columns and returns their
+    /// joint selectivity from the index's NDV.
     fn index_part(&mut self) -> Option<f64> {
         let mut best: Option<(Vec<usize>, f64)> = None;
         for index in &self.known.table.indexes {
@@ -174,12 +177,12 @@ impl<'a> Conjunction<'a> {
         }
         let (offsets, average) = best?;
         let known = self.known;
-        // Never more than the rarest of the values alone.
+        // The result is capped by the most selective single column.
         let (of_index, rest): (Vec<OnColumn>, Vec<OnColumn>) =
             self.columns.drain(..).partition(|column| offsets.contains(&column.offset));
         self.columns = rest;
         let parts = of_index.iter().map(|column| column.part(known));
-        // A value that is more frequent than others is so in combinations, too.
+        // A value that is more frequent than average is also more frequent in combinations.
         let mut scale = 1.0;
         for column in &of_index {
             let usual = 1.0 / known.stats.ndv(known.table, column.offset);
@@ -193,7 +196,7 @@ fn is_false(value: &Datum) -> bool {
     matches!(value, Datum::Null | Datum::Int(0) | Datum::UInt(0))
 }
 
-/// Keeps the end that leaves less.
+/// Replaces `current` by `end` if that is the tighter bound.
 fn keep_tighter(kept: &mut Option<End>, end: End, is_low: bool) {
     let tighter = match kept {
         None => true,
@@ -233,14 +236,15 @@ impl Known<'_> {
         self.stats.column(self.table, offset)
     }
 
-    /// A constant as a key of a column; `None` when its value is not known yet.
+    /// Encodes a constant as a key of the column, or returns `None` if its value is not known yet.
     fn key(&self, value: &Expr, offset: usize) -> Option<Vec<u8>> {
         self.column(offset)?;
         let datum = known_value(value)?;
         key_among(&datum, value.field_type(), &self.table.columns[offset].ty)
     }
 
-    /// Conditions of single values: the column, the part, and whether it is an equality.
+    /// Estimates a non-range condition on one column. Returns the column's offset, the selectivity, and
+    /// whether it is an equality.
     fn column_part(&self, call: &Call) -> Option<(usize, f64, bool)> {
         match (call.func.name, call.args.as_slice()) {
             ("=" | "<=>", [left, right]) => {
@@ -297,7 +301,7 @@ impl Known<'_> {
                     let part = Conjunction::new(*self, std::slice::from_ref(alternative)).part();
                     neither *= 1.0 - part.clamp(0.0, 1.0);
                 }
-                // Alternatives on one column exclude each other mostly: their parts add up.
+                // Disjuncts on one column are usually mutually exclusive, so their selectivities add up.
                 let sum = |one: &Expr| Conjunction::new(*self, std::slice::from_ref(one)).part();
                 let one_column = self.same_column(alternatives);
                 let part = if one_column { alternatives.iter().map(sum).sum() } else { 1.0 - neither };
@@ -387,7 +391,7 @@ impl Known<'_> {
     }
 }
 
-/// The value of a constant that has no parameter in it.
+/// Evaluates a constant expression that contains no parameter.
 fn known_value(expr: &Expr) -> Option<Datum> {
     if let Expr::Literal { value, .. } = expr {
         return Some(value.clone());
@@ -403,7 +407,7 @@ fn known_value(expr: &Expr) -> Option<Datum> {
     expr.eval_scalar(&EvalContext::default()).ok()
 }
 
-/// The key of a value of any type among a column's; rounding does no harm here.
+/// Converts a value to the column's type and encodes it as a key. Rounding is harmless for estimates.
 fn key_among(value: &Datum, from: &FieldType, to: &FieldType) -> Option<Vec<u8>> {
     if value.is_null() || to.family() == Family::Json {
         return None;
@@ -437,17 +441,18 @@ mod tests {
     use super::*;
     use crate::system_schema;
 
-    /// A table whose first two columns are integers.
+    /// Returns a table whose first two columns are integers.
     fn table() -> TableInfo {
         let mut databases = system_schema::databases();
-        let (_, tables) = databases.find(|(info, _)| info.name == "information_schema").expect("it is there");
+        let (_, tables) = databases.find(|(info, _)| info.name == "information_schema").expect("information_schema exists");
         let mut table = TableInfo::clone(&tables[0]);
         table.columns[0].ty = FieldType::bigint();
         table.columns[1].ty = FieldType::bigint();
         table
     }
 
-    /// 1,000,000 rows; in the first column a tenth NULL, half 7, and the rest 200 values from 0 to 1,000.
+    /// Returns statistics for 1,000,000 rows. The first column is 10% NULL, 50% the value 7, and otherwise
+    /// 200 values from 0 to 1,000.
     fn known(table: &TableInfo) -> TableStats {
         let ty = FieldType::bigint();
         let key = |value: i64| key_of(&Datum::Int(value), &ty).expect("an integer has a key");
@@ -499,7 +504,7 @@ mod tests {
         near(part(&stats, &table, &[call("or", vec![equal(7), equal(500)])]), 0.502);
         near(part(&stats, &table, &[call("in", vec![column(0), Expr::int(7), Expr::int(8)])]), 0.502);
         near(part(&stats, &table, &[call("is_null", vec![column(0)])]), 0.1);
-        // A parameter is any value.
+        // A parameter is treated as an average value.
         let param = Expr::Param { index: 0, field_type: FieldType::bigint() };
         near(part(&stats, &table, &[call("=", vec![column(0), param])]), 0.9 / 201.0);
     }
@@ -514,7 +519,7 @@ mod tests {
         near(part(&stats, &table, &[compare(">", 600), compare("<", 700)]), 0.04);
         let between = call("between", vec![column(0), Expr::int(600), Expr::int(700)]);
         near(part(&stats, &table, &[between]), 0.041);
-        // Nothing is there, or a row at most.
+        // A range beyond all values is estimated at no more than one row.
         assert!(part(&stats, &table, &[compare(">", 5000)]) <= 1e-6);
     }
 

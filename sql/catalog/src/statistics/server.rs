@@ -1,4 +1,4 @@
-//! The statistics one server knows: what tables were found to hold when they were analyzed, and how many rows they have by now.
+//! The per-server statistics cache: each table's last analysis, and its current row and modification counts.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,25 +12,25 @@ use super::store::{self, Counts, StoredStats};
 use crate::model::{IndexInfo, TableId, TableInfo};
 use rutile_error::Result;
 
-/// What a statement did to a table.
+/// The change that a statement made to a table's counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Change {
     pub table: TableId,
-    /// Rows inserted less rows deleted.
+    /// Rows inserted minus rows deleted.
     pub rows: i64,
-    /// Rows inserted, changed and deleted.
+    /// Rows inserted, updated and deleted.
     pub modified: u64,
 }
 
-/// One server's statistics of all tables.
+/// One server's cache of the statistics of all tables.
 #[derive(Debug, Default)]
 pub struct Statistics {
     tables: DashMap<TableId, Entry>,
-    /// What this server's commits changed and the cluster does not know yet.
+    /// Changes from this server's commits that have not been flushed to the cluster.
     pending: Mutex<ahash::AHashMap<TableId, Counts>>,
-    /// Grows whenever a table's statistics become others: plans made before may be bad ones now.
+    /// Incremented whenever a table's statistics are replaced, which may make earlier plans obsolete.
     generation: AtomicU64,
-    /// The newest analysis this server has seen.
+    /// The cluster's statistics version as last loaded.
     version: AtomicU64,
 }
 
@@ -38,7 +38,7 @@ pub struct Statistics {
 struct Entry {
     stored: Option<Arc<StoredStats>>,
     counts: Option<Counts>,
-    /// What `stored` and `counts` say of the table in this version of its definition.
+    /// The statistics built from `stored` and `counts`, with the table definition version they are for.
     built: Option<(i64, Arc<TableStats>)>,
 }
 
@@ -69,7 +69,7 @@ impl Entry {
     }
 }
 
-/// What some tables were found to hold when they were analyzed: statistics that plans can go back to.
+/// A snapshot of the analysis results of some tables, so that a plan can be rebuilt with earlier statistics.
 #[derive(Debug, Clone, Default)]
 pub struct Basis(Vec<(TableId, Option<Arc<StoredStats>>)>);
 
@@ -87,7 +87,7 @@ fn added(counts: Counts, change: Counts) -> Counts {
 }
 
 impl Statistics {
-    /// What is known of a table; guesses if nothing is.
+    /// Returns a table's statistics, or pseudo statistics if it has none.
     pub fn of(&self, table: &TableInfo) -> Arc<TableStats> {
         match self.tables.get(&table.id) {
             None => return Arc::new(TableStats::guess(None)),
@@ -107,7 +107,7 @@ impl Statistics {
         self.pending.lock().get(&table).copied().unwrap_or_default()
     }
 
-    /// Rows of a table, if they have been counted, and how many of them were changed since it was analyzed.
+    /// Returns a table's row count and its modification count since the last analysis, if they are known.
     pub fn counts(&self, table: TableId) -> Option<Counts> {
         let known = self.tables.get(&table).and_then(|entry| entry.counts);
         let pending = self.pending.lock().get(&table).copied();
@@ -117,18 +117,18 @@ impl Statistics {
         }
     }
 
-    /// Different values of an index's first columns up to the one at `position`; 0 if nobody has looked.
+    /// Returns the NDV of an index's columns up to and including `position`; 0 if the index was not analyzed.
     pub fn cardinality(&self, table: &TableInfo, index: &IndexInfo, position: usize) -> u64 {
         let stats = self.of(table);
         stats.indexes.get(&index.id).and_then(|ndvs| ndvs.get(position)).map_or(0, |ndv| ndv.round() as u64)
     }
 
-    /// Grows whenever a table's statistics become others.
+    /// Returns a counter that is incremented whenever a table's statistics are replaced.
     pub fn generation(&self) -> u64 {
         self.generation.load(Ordering::Acquire)
     }
 
-    /// Notes what a commit changed.
+    /// Records the changes of a committed transaction.
     pub fn note(&self, changes: &[Change]) {
         if changes.is_empty() {
             return;
@@ -141,17 +141,17 @@ impl Statistics {
         }
     }
 
-    /// What is known of the values of these tables.
+    /// Takes a snapshot of the analysis results of `tables`.
     pub fn basis<'t>(&self, tables: impl Iterator<Item = &'t Arc<TableInfo>>) -> Basis {
         let stored = |table: TableId| self.tables.get(&table).and_then(|entry| entry.stored.clone());
         Basis(tables.map(|table| (table.id, stored(table.id))).collect())
     }
 
-    /// The same for tables of the present size.
+    /// Returns a cache with the analysis results of `snapshot`, scaled to the current row counts.
     pub fn of_basis(&self, basis: &Basis) -> Arc<Statistics> {
         let earlier = Statistics::default();
         for (table, stored) in &basis.0 {
-            // What was changed since says nothing against what has served until now.
+            // Ignore modifications, so that the earlier statistics do not count as outdated.
             let counts = self.counts(*table).map(|counts| Counts { modified: 0, ..counts });
             let entry = Entry { stored: stored.clone(), counts, built: None };
             earlier.tables.insert(*table, entry);
@@ -159,7 +159,7 @@ impl Statistics {
         Arc::new(earlier)
     }
 
-    /// Replaces what is known of a table.
+    /// Installs a new analysis of a table and resets its counts.
     pub fn install(&self, table: TableId, stored: StoredStats) {
         let mut entry = self.tables.entry(table).or_default();
         entry.counts = Some(Counts { rows: stored.rows.round() as i64, modified: 0 });
@@ -169,12 +169,12 @@ impl Statistics {
         self.generation.fetch_add(1, Ordering::AcqRel);
     }
 
-    /// What was found when a table was analyzed.
+    /// Returns the result of a table's last analysis.
     pub fn stored(&self, table: TableId) -> Option<StoredStats> {
         self.tables.get(&table)?.stored.as_deref().cloned()
     }
 
-    /// Replaces what was found, of the same rows.
+    /// Replaces a table's analysis result without changing its counts.
     pub fn replace(&self, table: TableId, stored: StoredStats) {
         let mut entry = self.tables.entry(table).or_default();
         entry.stored = Some(Arc::new(stored));
@@ -183,7 +183,11 @@ impl Statistics {
         self.generation.fetch_add(1, Ordering::AcqRel);
     }
 
-    /// Learns everything the cluster knows.
+    /// Loads all statistics and counts from the cluster.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a read from the cluster fails or stored statistics are corrupt.
     pub async fn load(&self, client: &Client) -> Result<()> {
         let version = store::version(client).await?;
         let snapshot = client.snapshot(client.timestamp().await?);
@@ -203,7 +207,11 @@ impl Statistics {
         self.load_counts(client).await.map(|_| ())
     }
 
-    /// Learns of analyses of other servers, if there were any.
+    /// Reloads the statistics if any server has analyzed a table since the last load.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a read from the cluster fails or stored statistics are corrupt.
     pub async fn refresh(&self, client: &Client) -> Result<()> {
         match store::version(client).await? == self.version.load(Ordering::Acquire) {
             true => Ok(()),
@@ -211,7 +219,11 @@ impl Statistics {
         }
     }
 
-    /// Learns how many rows tables have; answers for which the cluster knows it.
+    /// Loads the row counts from the cluster and returns the tables that have one.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a read from the cluster fails or stored counts are corrupt.
     pub async fn load_counts(&self, client: &Client) -> Result<Vec<TableId>> {
         let snapshot = client.snapshot(client.timestamp().await?);
         let counts = store::counts(&snapshot).await?;
@@ -225,7 +237,7 @@ impl Statistics {
         Ok(counts.into_iter().map(|(table, _)| table).collect())
     }
 
-    /// The known statistics for the present number of rows.
+    /// Rescales a table's cached statistics to its current row count.
     fn rescale(&self, entry: &mut Entry, table: TableId) {
         let Some((version, stats)) = entry.built.take() else { return };
         let counts = entry.counts.map(|counts| added(counts, self.pending_of(table)));
@@ -237,7 +249,7 @@ impl Statistics {
         entry.built = Some((version, Arc::new(stats)));
     }
 
-    /// Takes this server's own changes into account, without telling the cluster.
+    /// Rescales the cached statistics by this server's pending changes, without flushing them.
     pub fn rescale_changed(&self) {
         let changed: Vec<TableId> = self.pending.lock().keys().copied().collect();
         for table in changed {
@@ -246,14 +258,18 @@ impl Statistics {
         }
     }
 
-    /// Tells the cluster what this server's commits changed.
+    /// Writes this server's pending changes to the cluster.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the transaction that updates the counts fails.
     pub async fn flush(&self, client: &Client) -> Result<()> {
         let changes: Vec<(TableId, Counts)> = self.pending.lock().drain().collect();
         if changes.is_empty() {
             return Ok(());
         }
         if let Err(error) = store::add(client, &changes).await {
-            // Unless the result is unknown they are told again.
+            // Retry with the next flush, unless the commit may have succeeded.
             if error != rutile_error::Error::ResultUndetermined {
                 for (table, counts) in changes {
                     let Counts { rows, modified } = counts;
@@ -269,7 +285,7 @@ impl Statistics {
         Ok(())
     }
 
-    /// Forgets tables that are gone.
+    /// Removes dropped tables from the cache.
     pub fn forget(&self, tables: &[TableId]) {
         for table in tables {
             self.tables.remove(table);

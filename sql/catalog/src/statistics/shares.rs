@@ -1,8 +1,9 @@
-//! What share of a table's rows has values of a column between two keys, by the frequent values and the histogram.
+//! Estimates the fraction of rows in which a column equals a key or lies in a range, from its frequent values
+//! and histogram.
 
 use super::model::ColumnStats;
 
-/// One end of a range: a key if the value is known.
+/// One bound of a range. `key` is `None` if the value is unknown at plan time.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct End {
     pub(super) key: Option<Vec<u8>>,
@@ -10,14 +11,14 @@ pub(super) struct End {
 }
 
 impl ColumnStats {
-    /// Rows, of all, with the value of this key.
+    /// Estimates the fraction of rows whose value has this key.
     pub(super) fn equal_part(&self, key: &[u8]) -> f64 {
         if let Some(top) = self.top_n.iter().find(|top| top.key == key) {
             return top.fraction;
         }
         let Some(bucket) = self.histogram.buckets.iter().find(|bucket| bucket.high_key.as_slice() >= key)
         else {
-            // Beyond all values seen: new ones, or none.
+            // The key is above all sampled values: it is either new or absent.
             return if self.histogram.buckets.is_empty() && !self.top_n.is_empty() {
                 0.0
             } else {
@@ -32,7 +33,7 @@ impl ColumnStats {
         if inside > 0.0 { inside } else { self.other_fraction() }
     }
 
-    /// Rows, of all, between two ends.
+    /// Estimates the fraction of rows between two bounds.
     pub(super) fn range_part(&self, low: Option<&End>, high: Option<&End>) -> f64 {
         let above = |key: &[u8]| match low {
             Some(End { key: Some(low), inclusive }) => {
@@ -57,7 +58,8 @@ impl ColumnStats {
         (top + others).clamp(0.0, 1.0)
     }
 
-    /// Rows of the histogram, of all, below a key, with it if `inclusive`.
+    /// Estimates the fraction of rows that are in the histogram and below `key`, or equal to it if
+    /// `inclusive`.
     fn below(&self, key: &[u8], inclusive: bool) -> f64 {
         let mut sum = 0.0;
         for bucket in &self.histogram.buckets {
@@ -79,7 +81,8 @@ impl ColumnStats {
     }
 }
 
-/// Where a key lies between two others, from 0 to 1: by the bytes behind what they have in common, as numbers.
+/// Interpolates the position of `key` between `low` and `high`, from 0 to 1, using the bytes after their
+/// common prefix.
 fn place_between(low: &[u8], high: &[u8], key: &[u8]) -> f64 {
     let common = low.iter().zip(high).take_while(|(a, b)| a == b).count();
     let number = |bytes: &[u8]| {

@@ -1,4 +1,4 @@
-//! Histograms as MySQL shows them: JSON documents of information_schema.COLUMN_STATISTICS.
+//! Histograms in MySQL's JSON format, for `information_schema.COLUMN_STATISTICS`.
 
 use base64::Engine;
 use rutile_expr::types::field_type::Family;
@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 
 use super::sample::Sample;
 
-/// The document for values in order, each with its part of the rows: of single values if there are no more than buckets, else
-/// of equal height.
+/// Builds the JSON document from sorted values and their row fractions. It is a singleton histogram if every
+/// value fits in its own bucket, and equi-height otherwise.
 pub fn document(
     ty: &FieldType,
     values: &[(Datum, f64)],
@@ -81,7 +81,7 @@ fn shown(value: &Datum, ty: &FieldType) -> Value {
         Datum::UInt(number) => json!(number),
         Datum::Double(number) => json!(number),
         Datum::Decimal(number) => {
-            // A number, with all its digits.
+            // A JSON number with all digits preserved.
             serde_json::from_str(&number.to_string()).unwrap_or(Value::Null)
         }
         Datum::String(text) => base64(text.as_bytes()),

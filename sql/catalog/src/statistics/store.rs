@@ -1,9 +1,9 @@
-//! Statistics in the cluster.
+//! Persistent storage of statistics in the cluster.
 //!
 //! ```text
-//! mstat/v            counts analyses, decimal text: what servers look at to see whether they are current
-//! mstat/t table_id   what was found when the table was analyzed: StoredStats as JSON
-//! mstat/c table_id   its rows, and how many were changed since: Counts as JSON
+//! mstat/v            version counter in decimal, incremented by each analysis; servers poll it
+//! mstat/t table_id   result of the table's last analysis: StoredStats as JSON
+//! mstat/c table_id   row count and modification count: TableCounts as JSON
 //! ```
 
 use std::collections::HashMap;
@@ -22,24 +22,24 @@ use rutile_error::{Error, Result};
 const VERSION_KEY: &[u8] = b"mstat/v";
 const TABLE_PREFIX: &[u8] = b"mstat/t";
 const COUNTS_PREFIX: &[u8] = b"mstat/c";
-/// Conflicts with other servers before giving up.
+/// Maximum number of attempts of a write that conflicts with other servers.
 const ATTEMPTS_MAX: usize = 20;
 
-/// A table's rows and how many of them were changed.
+/// A table's row count and modification count.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Counts {
-    /// Rows, as far as inserts and deletes were counted.
+    /// Row count, maintained from counted inserts and deletes.
     pub rows: i64,
-    /// Rows inserted, changed and deleted since the table was last analyzed.
+    /// Rows inserted, updated and deleted since the table was last analyzed.
     pub modified: u64,
 }
 
-/// What was found when a table was analyzed.
+/// The persistent result of analyzing a table.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct StoredStats {
     /// The timestamp of the snapshot.
     pub version: u64,
-    /// How often it was changed without looking at the table again.
+    /// Number of changes made to this result without re-analyzing the table.
     #[serde(default)]
     pub edition: u32,
     pub rows: f64,
@@ -60,7 +60,7 @@ struct StoredColumn {
     shown: Option<ShownHistogram>,
 }
 
-/// Low, high, part of the rows, of these equal to high, different values.
+/// A bucket as (low, high, row fraction, fraction equal to high, NDV).
 type StoredBucket = (StoredValue, StoredValue, f64, f64, f64);
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -71,14 +71,14 @@ enum StoredValue {
     Int(i64),
     #[serde(rename = "u")]
     UInt(u64),
-    /// The bits.
+    /// The bit pattern of an `f64`.
     #[serde(rename = "f")]
     Double(u64),
     #[serde(rename = "d")]
     Decimal(String),
     #[serde(rename = "s")]
     Text(String),
-    /// In hexadecimal.
+    /// Hex-encoded bytes.
     #[serde(rename = "b")]
     Bytes(String),
     #[serde(rename = "t")]
@@ -120,7 +120,7 @@ impl StoredValue {
 }
 
 impl StoredStats {
-    /// The stored form.
+    /// Converts statistics to their stored form.
     pub fn of(stats: &TableStats) -> StoredStats {
         let mut columns: Vec<StoredColumn> = stats.columns.iter().map(|(id, c)| column(*id, c)).collect();
         columns.sort_by_key(|column| column.id);
@@ -130,8 +130,8 @@ impl StoredStats {
         StoredStats { version: stats.version, edition: 0, rows: stats.analyzed_rows, columns, indexes }
     }
 
-    /// Takes the histogram for people away from a column; `false` if there was none. What ANALYZE TABLE found for the optimizer
-    /// stays.
+    /// Drops a column's MySQL histogram and returns whether there was one. The optimizer's statistics are
+    /// unaffected.
     pub fn drop_histogram(&mut self, column: ColumnId) -> bool {
         let Some(found) = self.columns.iter_mut().find(|stored| stored.id == column) else { return false };
         let had = found.shown.take().is_some();
@@ -139,12 +139,13 @@ impl StoredStats {
         had
     }
 
-    /// Whether this is the same finding; a histogram may have been dropped since.
+    /// Returns whether both are the same analysis at the same revision.
     pub fn same(&self, other: &StoredStats) -> bool {
         self.version == other.version && self.edition == other.edition
     }
 
-    /// The statistics of a table as it is defined now. A column that is gone or has another type has none.
+    /// Builds the statistics for the table's current definition, omitting columns that were dropped or whose
+    /// values no longer fit their type.
     pub fn stats(&self, table: &TableInfo) -> TableStats {
         let mut columns = HashMap::with_capacity(self.columns.len());
         for stored in &self.columns {
@@ -219,12 +220,12 @@ fn id_key(prefix: &[u8], table: TableId) -> Vec<u8> {
 
 fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>> {
     serde_json::to_vec(value)
-        .map_err(|error| Error::internal(format!("statistics cannot be written: {error}")))
+        .map_err(|error| Error::internal(format!("failed to encode statistics: {error}")))
 }
 
 fn decode<T: DeserializeOwned>(value: &[u8]) -> Result<T> {
     serde_json::from_slice(value)
-        .map_err(|error| Error::internal(format!("stored statistics are damaged: {error}")))
+        .map_err(|error| Error::internal(format!("stored statistics are corrupt: {error}")))
 }
 
 async fn all<T: DeserializeOwned>(snapshot: &Snapshot, prefix: &[u8]) -> Result<Vec<(TableId, T)>> {
@@ -232,29 +233,42 @@ async fn all<T: DeserializeOwned>(snapshot: &Snapshot, prefix: &[u8]) -> Result<
     let mut found = Vec::with_capacity(pairs.len());
     for pair in &pairs {
         let id = codec::decode_i64(&mut &pair.key[prefix.len()..]);
-        let id = id.map_err(|_| Error::internal("a key of statistics is damaged"))?;
+        let id = id.map_err(|_| Error::internal("statistics key is corrupt"))?;
         found.push((TableId(id), decode(&pair.value)?));
     }
     Ok(found)
 }
 
-/// How many analyses there were. No timestamp is taken.
+/// Returns the cluster's statistics version. Reads at the maximum timestamp, so it needs no timestamp from
+/// PD.
+///
+/// # Errors
+///
+/// Fails if the read fails or the stored value is corrupt.
 pub async fn version(client: &Client) -> Result<u64> {
     let value = client.snapshot(Timestamp::MAX).get(VERSION_KEY).await?;
     value.map_or(Ok(0), |value| decode(&value))
 }
 
-/// What was found of all tables.
+/// Returns the analysis results of all tables.
+///
+/// # Errors
+///
+/// Fails if the scan fails or a stored entry is corrupt.
 pub async fn tables(snapshot: &Snapshot) -> Result<Vec<(TableId, StoredStats)>> {
     all(snapshot, TABLE_PREFIX).await
 }
 
-/// The counts of all tables.
+/// Returns the counts of all tables.
+///
+/// # Errors
+///
+/// Fails if the scan fails or a stored entry is corrupt.
 pub async fn counts(snapshot: &Snapshot) -> Result<Vec<(TableId, Counts)>> {
     all(snapshot, COUNTS_PREFIX).await
 }
 
-/// What is written in one transaction.
+/// A statistics update that is written in one transaction.
 enum Write<'a> {
     Finding { table: TableId, stats: &'a StoredStats, recount: bool },
     Counted(&'a [(TableId, Counts)]),
@@ -294,7 +308,7 @@ impl Write<'_> {
         Ok(())
     }
 
-    /// In a transaction of its own; again when another one came first.
+    /// Commits the update in its own transaction, retrying on write conflicts.
     async fn commit(&self, client: &Client) -> Result<()> {
         for _ in 0..ATTEMPTS_MAX {
             let txn = client.begin(TxnOptions { mode: TxnMode::Optimistic, ..TxnOptions::default() }).await?;
@@ -310,22 +324,34 @@ impl Write<'_> {
                 other => return other,
             }
         }
-        Err(Error::internal("statistics cannot be written: others write them all the time"))
+        Err(Error::internal("failed to write statistics: too many write conflicts"))
     }
 }
 
-/// Keeps what was found when a table was analyzed. With `recount` its rows are counted from there; else only the finding is
-/// replaced.
+/// Stores the result of analyzing a table. If `recount` is true, also resets its counts to the analyzed row
+/// count.
+///
+/// # Errors
+///
+/// Fails if the transaction fails, or conflicts on every attempt.
 pub async fn put(client: &Client, table: TableId, stats: &StoredStats, recount: bool) -> Result<()> {
     Write::Finding { table, stats, recount }.commit(client).await
 }
 
 /// Adds changes to the counts of tables.
+///
+/// # Errors
+///
+/// Fails if the transaction fails, or conflicts on every attempt.
 pub async fn add(client: &Client, changes: &[(TableId, Counts)]) -> Result<()> {
     Write::Counted(changes).commit(client).await
 }
 
-/// Forgets tables that are gone.
+/// Deletes the statistics and counts of dropped tables.
+///
+/// # Errors
+///
+/// Fails if the transaction fails, or conflicts on every attempt.
 pub async fn forget(client: &Client, tables: &[TableId]) -> Result<()> {
     Write::Gone(tables).commit(client).await
 }

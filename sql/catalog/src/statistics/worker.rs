@@ -1,5 +1,5 @@
-//! What keeps a server's statistics current: one task that writes down what was counted, learns what other servers found, and
-//! analyzes tables of which much has changed; and analysis itself.
+//! ANALYZE TABLE, and the background task that keeps a server's statistics current: it flushes modification
+//! counts, loads other servers' results and runs auto-analyze.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -18,28 +18,33 @@ use crate::service::Catalog;
 use rutile_error::panic::contained;
 use rutile_error::{Error, Result};
 
-/// How often a server looks whether another one analyzed a table.
+/// Interval at which a server checks for new analyses by other servers.
 const TICK: Duration = Duration::from_secs(1);
-/// Ticks between two writes of what was counted.
+/// Number of ticks between flushes of the modification counts.
 const FLUSH_TICKS: u32 = 5;
-/// Ticks between two looks at what others counted.
+/// Number of ticks between reloads of the cluster's counts.
 const COUNTS_TICKS: u32 = 10;
-/// A table is not analyzed by itself more often.
+/// Minimum interval between automatic analyses of one table.
 const AGAIN_AFTER: Duration = Duration::from_secs(60);
-/// Time the last write takes, at most, when the server stops.
+/// Timeout of the final flush at shutdown.
 const FAREWELL: Duration = Duration::from_secs(1);
 
-/// When tables are analyzed without being asked for.
+/// Settings of auto-analyze.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct AutoAnalyze {
     pub enabled: bool,
-    /// Rows changed since the last time, as a share of those there were.
+    /// The ratio of modified rows to analyzed rows above which a table is analyzed again.
     pub ratio: f64,
-    /// Smaller tables are left alone.
+    /// Minimum row count of a table for auto-analyze.
     pub rows_min: u64,
 }
 
-/// Looks at a table and keeps what is found. `shown` adds histograms for people to those that columns already have.
+/// Analyzes a table and stores the result. `histograms` requests MySQL histograms in addition to those that
+/// its columns already have.
+///
+/// # Errors
+///
+/// Fails if the table cannot be sampled within the memory quota, or the result cannot be stored.
 pub async fn analyze(
     client: &Client,
     statistics: &Statistics,
@@ -47,7 +52,7 @@ pub async fn analyze(
     shown: &ShownBuckets,
     memory: &Arc<Memory>,
 ) -> Result<()> {
-    // What was counted before is not to be added to what is counted now.
+    // Flush first, so that earlier changes are not added on top of the new row count.
     statistics.flush(client).await?;
     let known = statistics.of(table);
     let mut wanted: ShownBuckets =
@@ -64,7 +69,11 @@ pub async fn analyze(
     Ok(())
 }
 
-/// Takes columns' histograms for people away; answers for which there were some.
+/// Drops the MySQL histograms of `columns` and returns the columns that had one.
+///
+/// # Errors
+///
+/// Fails if the updated statistics cannot be stored.
 pub async fn drop_histograms(
     client: &Client,
     statistics: &Statistics,
@@ -81,19 +90,19 @@ pub async fn drop_histograms(
     Ok(dropped)
 }
 
-/// The task.
+/// The background task that maintains statistics.
 pub struct Worker {
     pub client: Client,
     pub catalog: Arc<Catalog>,
     pub statistics: Arc<Statistics>,
-    /// What all statements may take together; this task is one of them.
+    /// The server-wide memory budget, which this task shares with statements.
     pub memory: Arc<Budget>,
-    /// When each table was last analyzed here.
+    /// The time at which this server last auto-analyzed each table.
     pub analyzed: HashMap<TableId, Instant>,
 }
 
 impl Worker {
-    /// Works until the server stops; then writes what is left to be written.
+    /// Runs until `stop` fires, then flushes the pending counts.
     pub async fn run(mut self, settings: impl Fn() -> AutoAnalyze, stop: CancellationToken) {
         let mut tick = 0u32;
         loop {
@@ -106,7 +115,7 @@ impl Worker {
                 () = stop.cancelled() => break,
                 done = contained("statistics", self.turn(tick, settings())) => {
                     if let Err(error) = done {
-                        tracing::info!(%error, "statistics wait for their next turn");
+                        tracing::info!(%error, "statistics update failed; retrying on the next tick");
                     }
                 }
             }
@@ -130,7 +139,7 @@ impl Worker {
         Ok(())
     }
 
-    /// Forgets tables that were counted and are no longer there.
+    /// Removes the statistics of tables that have counts but were dropped.
     async fn forget_dropped(&self, counted: Vec<TableId>) -> Result<()> {
         let gone = |catalog: &Catalog, tables: &[TableId]| -> Vec<TableId> {
             let schema = catalog.snapshot();
@@ -139,7 +148,7 @@ impl Worker {
         if gone(&self.catalog, &counted).is_empty() {
             return Ok(());
         }
-        // Whatever was counted was created before: the newest schema has it, or it was dropped.
+        // A table is created before it is counted, so if the latest schema lacks it, it was dropped.
         self.catalog.refresh().await?;
         let gone = gone(&self.catalog, &counted);
         if !gone.is_empty() {
@@ -163,8 +172,8 @@ impl Worker {
             self.analyzed.insert(table.id, Instant::now());
             let memory = Arc::new(Memory::within(&self.memory, self.memory.limit_bytes() / 2));
             match analyze(&self.client, &self.statistics, &table, &ShownBuckets::new(), &memory).await {
-                Ok(()) => tracing::info!(table = table.name, "analyzed, since much of it has changed"),
-                Err(error) => tracing::info!(table = table.name, %error, "not analyzed"),
+                Ok(()) => tracing::info!(table = table.name, "auto-analyzed table"),
+                Err(error) => tracing::info!(table = table.name, %error, "auto-analyze failed"),
             }
             if !self.catalog.leads().await? {
                 break;

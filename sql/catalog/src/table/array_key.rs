@@ -1,6 +1,7 @@
-//! Key parts over JSON arrays: each element has an entry of its own.
+//! Multi-valued indexes: key parts over JSON arrays, with one index entry per element.
 //!
-//! The part's hidden column holds the array with its elements converted to the type that the index was declared with.
+//! The key part's hidden column holds the array, with its elements converted to the type declared in the
+//! index.
 
 use rutile_expr::json_table;
 use rutile_expr::types::field_type::Family;
@@ -12,13 +13,19 @@ use super::row::Row;
 use crate::model::{ColumnInfo, IndexInfo, TableInfo};
 use rutile_error::{Error, Result};
 
-/// The name of the index that a hidden column belongs to: `!hidden!name!0!0`.
+/// Returns the index name from the name of its hidden column, `!hidden!name!0!0`.
 fn index_name(column: &ColumnInfo) -> &str {
     let name = column.name.strip_prefix("!hidden!").unwrap_or(&column.name);
     name.rsplitn(3, '!').last().unwrap_or(name)
 }
 
-/// A document as a column of arrays keeps it. `row`: the number of the statement's row.
+/// Converts a document to the array that the hidden column stores. `row` is the row number for error
+/// messages.
+///
+/// # Errors
+///
+/// Fails if the document is an object, or an element is not a scalar (3908), is invalid (3903) or does not
+/// fit the type (3907, 3751, 3752).
 pub fn converted(
     eval: &EvalContext,
     value: &Datum,
@@ -40,7 +47,7 @@ pub fn converted(
     Ok(Datum::Bytes(document.to_bytes()))
 }
 
-/// Why a document's element is no value of a type.
+/// The reason why an element cannot be converted to the key type.
 enum Bad {
     NoScalar,
     NoValue,
@@ -62,7 +69,7 @@ impl Bad {
     }
 }
 
-/// `eval` fails on bad values.
+/// Converts one element to the key type. `eval` must be strict.
 fn element_of(eval: &EvalContext, element: &Json, ty: &FieldType) -> std::result::Result<Datum, Bad> {
     match element {
         Json::Null => return Err(Bad::NoValue),
@@ -75,13 +82,14 @@ fn element_of(eval: &EvalContext, element: &Json, ty: &FieldType) -> std::result
     })
 }
 
-/// The rows that an index sees: the row itself, or one for each different element of its array.
+/// The rows from which an index's entries are built: the row itself, or one copy per distinct array element.
 pub enum Seen<'r> {
     Itself(&'r [Datum]),
     Spread(Vec<Row>),
 }
 
 impl<'r> Seen<'r> {
+    /// Expands `row` for `index`.
     pub fn of(table: &TableInfo, index: &IndexInfo, row: &'r [Datum]) -> Seen<'r> {
         let Some(part) = index.columns.iter().find(|part| part.multi) else { return Seen::Itself(row) };
         let column = &table.columns[part.offset];
@@ -114,7 +122,7 @@ impl<'r> Seen<'r> {
     }
 }
 
-/// An element that was converted already, as a value of its type.
+/// Returns an already converted element as a datum of the key type.
 fn kept(element: &Json, ty: &FieldType) -> Datum {
     match element {
         Json::Int(value) if ty.unsigned => Datum::UInt(*value as u64),
@@ -130,7 +138,8 @@ fn kept(element: &Json, ty: &FieldType) -> Datum {
     }
 }
 
-/// The values by which a part finds the rows whose arrays have an element in common with a document; `None` if it cannot tell.
+/// Returns the index values that find the rows whose arrays share an element with `document`, or `None` if an
+/// element cannot be converted.
 pub fn elements_of(eval: &EvalContext, document: &Json, ty: &FieldType) -> Option<Vec<Datum>> {
     let strict = EvalContext { on_bad_value: OnBadValue::Fail, ..eval.for_folding() };
     let all = match document {

@@ -1,7 +1,8 @@
-//! AUTO_INCREMENT values and hidden row ids: ranges taken from the key-value store, given out from memory.
+//! Allocation of AUTO_INCREMENT values and hidden row ids. Each server reserves ranges in the key-value store
+//! and allocates from them in memory.
 //!
-//! The store keeps, per table and sequence, the last number taken by any server: `m ‖ auto ‖ table_id (8 B) ‖ kind`. A range
-//! that a server does not use up is lost when it stops, as gaps are allowed.
+//! For each table and sequence, the store holds the last number reserved by any server, under `m ‖ auto ‖
+//! table_id (8 B) ‖ kind`. The unused part of a range is lost when a server stops, which only leaves a gap.
 
 use std::sync::{Arc, LazyLock};
 
@@ -16,15 +17,15 @@ use tokio::sync::Mutex;
 use crate::model::{TableId, TableInfo};
 use rutile_error::{Error, Result};
 
-/// Of all sequences.
+/// Key prefix of all sequences.
 pub const KEY_PREFIX: &[u8] = b"mauto";
-/// Numbers of the first range; each further range doubles.
+/// Size of the first range. Each further range is twice as large, up to `RANGE_MAX`.
 const RANGE_MIN: u64 = 16;
 const RANGE_MAX: u64 = 8192;
-/// Conflicts with other servers before giving up.
+/// Maximum number of attempts to reserve a range when other servers conflict.
 const ATTEMPTS: usize = 50;
 
-/// Which numbers of a table.
+/// One of a table's id sequences.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Sequence {
     /// The AUTO_INCREMENT column.
@@ -33,7 +34,7 @@ pub enum Sequence {
     RowId,
 }
 
-/// Numbers this process may give out: `next..=last`.
+/// The numbers that this process may allocate: `next..=last`.
 #[derive(Default)]
 struct Range {
     next: u64,
@@ -43,10 +44,11 @@ struct Range {
 
 type Ranges = DashMap<(ClusterId, TableId, Sequence), Arc<Mutex<Range>>>;
 
-/// Shared by all sessions of the process; keyed by cluster, as a process may reach several.
+/// The reserved ranges, shared by all sessions of the process. The key includes the cluster, as a process may
+/// connect to several.
 static RANGES: LazyLock<Ranges> = LazyLock::new(DashMap::new);
 
-/// Where a sequence is kept.
+/// Returns the key under which a sequence is stored.
 pub fn key(table: TableId, sequence: Sequence) -> Vec<u8> {
     let mut key = KEY_PREFIX.to_vec();
     codec::encode_i64(&mut key, table.0);
@@ -61,15 +63,20 @@ fn range_of(client: &Client, table: TableId, sequence: Sequence) -> Arc<Mutex<Ra
     RANGES.entry((client.cluster_id(), table, sequence)).or_default().clone()
 }
 
-/// The table is gone, and its id with it.
+/// Discards the cached ranges of a dropped table.
 pub fn forget(cluster: ClusterId, table: TableId) {
     for sequence in [Sequence::Increment, Sequence::RowId] {
         RANGES.remove(&(cluster, table, sequence));
     }
 }
 
-/// The next value of the AUTO_INCREMENT column that is `offset` plus a multiple of `increment`, and at least what
-/// `AUTO_INCREMENT = n` asked for.
+/// Allocates the next AUTO_INCREMENT value. It is `offset` plus a multiple of `increment`, and at least the
+/// table's `AUTO_INCREMENT = n` option.
+///
+/// # Errors
+///
+/// Fails with `AutoIncrementFailed` if the sequence is exhausted or every attempt conflicts, or on a storage
+/// error.
 pub async fn next_increment(client: &Client, table: &TableInfo, increment: u64, offset: u64) -> Result<u64> {
     let shared = range_of(client, table.id, Sequence::Increment);
     let mut range = shared.lock().await;
@@ -85,7 +92,12 @@ pub async fn next_increment(client: &Client, table: &TableInfo, increment: u64, 
     }
 }
 
-/// A fresh hidden row id.
+/// Allocates a hidden row id.
+///
+/// # Errors
+///
+/// Fails with `AutoIncrementFailed` if the sequence is exhausted or every attempt conflicts, or on a storage
+/// error.
 pub async fn next_row_id(client: &Client, table: TableId) -> Result<i64> {
     let shared = range_of(client, table, Sequence::RowId);
     let mut range = shared.lock().await;
@@ -97,20 +109,32 @@ pub async fn next_row_id(client: &Client, table: TableId) -> Result<i64> {
     i64::try_from(value).map_err(|_| Error::AutoIncrementFailed)
 }
 
-/// The last hidden row id that any server may have given out.
+/// Returns the highest hidden row id that any server may have allocated.
+///
+/// # Errors
+///
+/// Fails if the stored value cannot be read or is corrupt.
 pub async fn last_row_id(client: &Client, table: TableId) -> Result<u64> {
     let stored = client.snapshot(client.timestamp().await?).get(&key(table, Sequence::RowId)).await?;
     stored.map_or(Ok(0), |value| codec::decode_u64(&mut &value[..])).map_err(corrupt)
 }
 
-/// A table that nobody uses yet gives out hidden row ids above this one.
+/// Makes a table that is not in use yet allocate hidden row ids above `last`.
+///
+/// # Errors
+///
+/// Fails if a new range cannot be reserved.
 pub async fn begin_row_ids_above(client: &Client, table: TableId, last: u64) -> Result<()> {
     let shared = range_of(client, table, Sequence::RowId);
     let mut range = shared.lock().await;
     refill(client, table, Sequence::RowId, &mut range, last, 1).await
 }
 
-/// An explicit value was stored: later generated ones must be larger.
+/// Records that an explicit value was stored, so that values generated later are larger.
+///
+/// # Errors
+///
+/// Fails if a new range is needed and cannot be reserved.
 pub async fn rebase(client: &Client, table: TableId, value: u64) -> Result<()> {
     let shared = range_of(client, table, Sequence::Increment);
     let mut range = shared.lock().await;
@@ -121,11 +145,11 @@ pub async fn rebase(client: &Client, table: TableId, value: u64) -> Result<()> {
         range.next = value + 1;
         return Ok(());
     }
-    // Takes numbers beyond the value as well, so that ascending explicit values do not each go to the store.
+    // Reserve a range beyond the value, so that ascending explicit values do not each need a store request.
     refill(client, table, Sequence::Increment, &mut range, value, 1).await
 }
 
-/// The largest value a counter of this type gives out.
+/// Returns the largest value that an AUTO_INCREMENT column of this type can generate.
 pub fn top_of(ty: &FieldType) -> u64 {
     match ty {
         ty if !ty.is_integer() => u64::MAX - 1,
@@ -134,7 +158,12 @@ pub fn top_of(ty: &FieldType) -> u64 {
     }
 }
 
-/// What the next generated value would be, for SHOW CREATE TABLE: 0 if none was ever taken.
+/// Returns the next value that would be generated, for SHOW CREATE TABLE; 0 if the sequence was never used or
+/// set.
+///
+/// # Errors
+///
+/// Fails if the stored value cannot be read or is corrupt.
 pub async fn peek(client: &Client, table: &TableInfo) -> Result<u64> {
     let top = table.auto_column().map_or(u64::MAX, |(_, column)| top_of(&column.ty));
     Ok(peek_uncapped(client, table).await?.min(top.max(table.auto_increment)))
@@ -151,8 +180,8 @@ async fn peek_uncapped(client: &Client, table: &TableInfo) -> Result<u64> {
     Ok(if last == 0 { table.auto_increment } else { (last + 1).max(table.auto_increment) })
 }
 
-/// Takes a new range above everything taken so far and above `floor`. Seldom: in a box, so that who asks for a number each row moves
-/// little.
+/// Reserves a new range above all reserved numbers and above `floor`. This is rare, so the future is boxed to
+/// keep the per-row callers' futures small.
 fn refill<'a>(
     client: &'a Client,
     table: TableId,
@@ -173,7 +202,7 @@ async fn take_range(
     increment: u64,
 ) -> Result<()> {
     if table.is_temporary() {
-        // Nobody else takes any.
+        // No other session allocates from a temporary table.
         let next =
             floor.max(range.next.saturating_sub(1)).checked_add(1).ok_or(Error::AutoIncrementFailed)?;
         *range = Range { next, last: u64::MAX - 1, size: 0 };
@@ -199,7 +228,8 @@ async fn take_range(
                 return Ok(());
             }
             Err(error) if error.is_retryable_transaction() => {}
-            // The range may be taken: the next attempt reads what is there, and at worst a range is lost.
+            // The range may have been reserved. The next attempt rereads the counter, so at worst a range is
+            // lost.
             Err(rutile_client::Error::ResultUndetermined(_)) => {}
             Err(error) => return Err(error.into()),
         }

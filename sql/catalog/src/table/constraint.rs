@@ -1,6 +1,8 @@
-//! What a column accepts: conversion to its type, NOT NULL, defaults; strict, not strict, and IGNORE.
+//! Column constraints: type conversion, NOT NULL, defaults, CHECK and generated columns, in strict mode,
+//! non-strict mode and with IGNORE.
 //!
-//! Strictness lives in the evaluation context: [`dml_context`] makes the one under which a statement's values are judged.
+//! Strictness is part of the evaluation context. [`dml_context`] builds the context used to validate a
+//! statement's values.
 
 use std::sync::Arc;
 
@@ -13,8 +15,8 @@ use super::array_key;
 use crate::model::{ColumnDefault, ColumnInfo, TableInfo};
 use rutile_error::{Error, Result};
 
-/// The context under which an INSERT, UPDATE or DELETE evaluates and stores: bad values fail in strict mode, and are
-/// bent with a warning otherwise or under IGNORE.
+/// Returns the evaluation context for INSERT, UPDATE and DELETE. Invalid values are errors in strict mode; in
+/// non-strict mode or with IGNORE they are adjusted with a warning.
 pub fn dml_context(eval: &Arc<EvalContext>, ignore: bool) -> Arc<EvalContext> {
     let wanted = if eval.sql_mode.is_strict() && !ignore { OnBadValue::Fail } else { OnBadValue::Warn };
     if eval.on_bad_value == wanted {
@@ -27,25 +29,29 @@ pub fn dml_context(eval: &Arc<EvalContext>, ignore: bool) -> Arc<EvalContext> {
     Arc::new(context)
 }
 
-/// Where a value goes: the column, and the row of the statement (from 1) that messages name.
+/// The destination of a value: its column, and the 1-based row number used in error messages.
 #[derive(Clone, Copy)]
 pub struct Slot<'a> {
-    /// The table's name.
+    /// Table name.
     pub table: &'a str,
-    /// The column.
+    /// Destination column.
     pub column: &'a ColumnInfo,
-    /// The row.
+    /// 1-based row number within the statement.
     pub row: usize,
 }
 
 impl<'a> Slot<'a> {
-    /// `name` is what messages call the column.
+    /// Returns the conversion target. `name` is the column name used in error messages.
     fn target(&self, name: &'a str) -> Target<'a> {
         Target { column: name, row: self.row as u64, field_type: &self.column.ty }
     }
 }
 
-/// Converts a value for its column.
+/// Converts a value to the type of its destination column.
+///
+/// # Errors
+///
+/// Fails in strict mode if the value is invalid, too long or out of range for the column.
 pub fn convert(eval: &EvalContext, value: Datum, from: &FieldType, slot: Slot<'_>) -> Result<Datum> {
     if is_exact(&value, from, &slot.column.ty) {
         return Ok(value);
@@ -57,7 +63,8 @@ pub fn convert(eval: &EvalContext, value: Datum, from: &FieldType, slot: Slot<'_
     Ok(assignment::assign(eval, value, from, &slot.target(&slot.column.name))?)
 }
 
-/// Whether the value needs no conversion: a 64-bit integer of the same sign.
+/// Returns whether the value needs no conversion: it is NULL, or a signed BIGINT stored in a signed BIGINT
+/// column.
 fn is_exact(value: &Datum, from: &FieldType, to: &FieldType) -> bool {
     match value {
         Datum::Null => true,
@@ -66,8 +73,13 @@ fn is_exact(value: &Datum, from: &FieldType, to: &FieldType) -> bool {
     }
 }
 
-/// Applies NOT NULL. `single`: the statement inserts one row, whose NULL is an error in any mode but under IGNORE;
-/// else, where bad values only warn, NULL becomes the type's implicit default.
+/// Enforces NOT NULL. In non-strict mode NULL is replaced by the type's implicit default with a warning,
+/// except in a single-row INSERT (`single_row`) without IGNORE.
+///
+/// # Errors
+///
+/// Returns `BadNull` (1048) for NULL in a NOT NULL column, in strict mode or in a single-row INSERT without
+/// IGNORE.
 pub fn check_null(
     eval: &EvalContext,
     value: Datum,
@@ -86,7 +98,12 @@ pub fn check_null(
     Ok(assignment::implicit_default(&slot.column.ty))
 }
 
-/// The value of a column that a statement does not name, or names as DEFAULT.
+/// Returns the value of a column that the statement omits or sets to DEFAULT.
+///
+/// # Errors
+///
+/// Returns `NoDefaultForField` (1364) in strict mode if the column has no default. Also fails for an
+/// expression default or a default that cannot be converted.
 pub fn default_value(eval: &EvalContext, column: &ColumnInfo) -> Result<Datum> {
     match &column.default {
         ColumnDefault::Null => Ok(Datum::Null),
@@ -97,7 +114,11 @@ pub fn default_value(eval: &EvalContext, column: &ColumnInfo) -> Result<Datum> {
     }
 }
 
-/// What rows written before the column existed have in it.
+/// Returns the column's value for rows written before the column was added.
+///
+/// # Errors
+///
+/// Fails if the stored default cannot be converted to the column's type.
 pub fn origin_default(eval: &EvalContext, column: &ColumnInfo) -> Result<Datum> {
     match &column.origin_default {
         ColumnDefault::Value(bytes) => constant(eval, bytes, column),
@@ -105,7 +126,8 @@ pub fn origin_default(eval: &EvalContext, column: &ColumnInfo) -> Result<Datum> 
     }
 }
 
-/// No default: error 1364 in strict mode, else the type's implicit one.
+/// Handles a column without a default: error 1364 in strict mode, otherwise a warning and the type's implicit
+/// default.
 fn missing(eval: &EvalContext, column: &ColumnInfo) -> Result<Datum> {
     if column.ty.tp == MysqlType::Enum {
         // The first member serves as the default of a NOT NULL ENUM.
@@ -119,7 +141,7 @@ fn missing(eval: &EvalContext, column: &ColumnInfo) -> Result<Datum> {
     Ok(assignment::implicit_default(&column.ty))
 }
 
-/// A constant as the catalog keeps it, converted to the column's type.
+/// Converts a constant default from its catalog representation to the column's type.
 fn constant(eval: &EvalContext, bytes: &[u8], column: &ColumnInfo) -> Result<Datum> {
     let (value, from) = match std::str::from_utf8(bytes) {
         Ok(text) if column.ty.tp != MysqlType::Bit && !column.ty.is_binary_string() => {
@@ -134,14 +156,23 @@ fn constant(eval: &EvalContext, bytes: &[u8], column: &ColumnInfo) -> Result<Dat
     Ok(assignment::assign(eval, value, &from, &target)?)
 }
 
-/// `CURRENT_TIMESTAMP` with the column's fractional digits, in the session's zone.
+/// Returns `CURRENT_TIMESTAMP` in the session time zone, truncated to the column's fractional-second
+/// precision.
+///
+/// # Errors
+///
+/// Fails if the current time is outside the supported range.
 pub fn now(eval: &EvalContext, ty: &FieldType) -> Result<Datum> {
     let now = eval.time_zone.from_unix_micros(eval.now_micros);
     let now = now.ok_or_else(|| Error::internal("the clock is out of range"))?;
     Ok(Datum::Time(now.truncate(ty.fsp())))
 }
 
-/// Fails unless a row meets all of these conditions; NULL is no violation.
+/// Evaluates CHECK constraints on a row. A NULL result is not a violation.
+///
+/// # Errors
+///
+/// Returns `CheckViolated` if a condition is false, or the error from evaluating it.
 pub fn check_conditions(eval: &EvalContext, checks: &[(String, Expr)], row: &[Datum]) -> Result<()> {
     for (name, condition) in checks {
         let value = condition.eval_value(eval, &Input::Row(row))?.get(condition.field_type(), 0);
@@ -152,25 +183,31 @@ pub fn check_conditions(eval: &EvalContext, checks: &[(String, Expr)], row: &[Da
     Ok(())
 }
 
-/// Which row of a statement is computed, and how it takes a NULL where none may be.
+/// The position of a row within its statement, and the options that decide how NOT NULL violations are
+/// handled.
 #[derive(Debug, Clone, Copy)]
 pub struct RowAt {
-    /// From 1.
+    /// 1-based row number.
     pub number: usize,
-    /// It is the only row that the statement inserts.
+    /// Whether the statement inserts only this row.
     pub single: bool,
-    /// IGNORE
+    /// Whether the statement has the IGNORE modifier.
     pub ignore: bool,
 }
 
 impl RowAt {
-    /// A row that is changed.
+    /// Returns the context of an updated row.
     pub fn changed(number: usize, ignore: bool) -> RowAt {
         RowAt { number, single: false, ignore }
     }
 }
 
-/// Computes the generated columns of a new or changed row.
+/// Computes the generated columns of an inserted or updated row.
+///
+/// # Errors
+///
+/// Fails if an expression cannot be evaluated, or its result violates the column's type or NOT NULL
+/// constraint.
 pub fn generate(
     eval: &EvalContext,
     table: &TableInfo,

@@ -1,4 +1,4 @@
-//! How many rows a table has, roughly: for TABLE_ROWS, which promises no more.
+//! Approximate row counts for `information_schema.TABLES.TABLE_ROWS`.
 
 use rutile_client::{Client, KeyRange, ScanOptions};
 
@@ -6,10 +6,14 @@ use super::row;
 use crate::model::{HandleKind, TableInfo};
 use rutile_error::Result;
 
-/// Keys looked at. Up to so many rows the number is exact.
+/// Number of keys sampled. Counts up to this value are exact.
 pub const SAMPLE_ROWS: usize = 1000;
 
-/// The number of a table's rows: the sum of its partitions'.
+/// Estimates the number of rows in a table, summed over its partitions.
+///
+/// # Errors
+///
+/// Fails if a timestamp, scan or region lookup request fails.
 pub async fn rows(client: &Client, table: &TableInfo) -> Result<u64> {
     let mut rows = 0;
     for table in table.physical_tables() {
@@ -18,8 +22,8 @@ pub async fn rows(client: &Client, table: &TableInfo) -> Result<u64> {
     Ok(rows)
 }
 
-/// The number of a small table's rows; of a larger one an estimate from how densely its first handles lie up to its last one,
-/// or, where handles are no numbers, from the number of its regions.
+/// Counts the rows of a small table exactly. For a larger table, extrapolates the density of the first
+/// handles up to the last handle, or uses the region count if handles are not integers.
 async fn rows_of(client: &Client, table: &TableInfo) -> Result<u64> {
     let range = row::row_range(table.id);
     let snapshot = client.snapshot(client.timestamp().await?);

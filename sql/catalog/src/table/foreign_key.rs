@@ -1,9 +1,10 @@
-//! Foreign keys: a row's parents, and the rows that refer to it.
+//! Foreign key checks: finds the parent of a child row and the children of a parent row.
 //!
-//! A new row locks its parents' keys, shared, in one request for all rows of a chunk: a parent that many name is no place where they queue, and
-//! nobody deletes it meanwhile. Whoever deletes a parent's key or changes it has it locked alone, and looks for children
-//! afterwards, at a timestamp after the lock: so one of the two always sees the other, also in optimistic transactions, whose prewrite is the
-//! lock.
+//! A new child row takes shared locks on its parent keys, in one request per chunk. Children of a popular
+//! parent therefore do not queue on it, and the parent cannot be deleted concurrently. A transaction that
+//! deletes or changes a parent key locks it exclusively and then looks for children at a timestamp later than
+//! the lock. One of the two transactions always sees the other. This also holds for optimistic transactions,
+//! where the prewrite acts as the lock.
 
 use std::sync::Arc;
 
@@ -30,17 +31,18 @@ pub struct ParentKey<'a> {
     parent: Option<(&'a TableInfo, &'a IndexInfo)>,
 }
 
-/// What a row refers to.
+/// The parent that a child row references.
 pub enum Parent {
-    /// Nothing, as a column is NULL.
+    /// No parent is required because a foreign key column is NULL.
     None,
-    /// What cannot be there.
+    /// The parent cannot exist.
     Missing,
-    /// The row, or the entry of a unique key, under this key.
+    /// The key of the parent row or of its unique index entry.
     Key(Bytes),
 }
 
 impl<'a> ParentKey<'a> {
+    /// Resolves the parent table and its referenced unique index in `schema`.
     pub fn new(child: &'a TableInfo, key: &'a ForeignKeyInfo, schema: &'a InfoSchema) -> ParentKey<'a> {
         let parent = schema.permanent(&key.parent_database, &key.parent).and_then(|parent| {
             let ids: Option<Vec<ColumnId>> =
@@ -50,12 +52,16 @@ impl<'a> ParentKey<'a> {
         ParentKey { key, child, offsets: offsets_of(child, &key.columns), parent }
     }
 
-    /// Whether two versions of a row refer to the same.
+    /// Returns whether two versions of a row reference the same parent.
     pub fn is_same(&self, old: &[Datum], new: &[Datum]) -> bool {
         self.offsets.iter().all(|offset| old[*offset] == new[*offset])
     }
 
-    /// What a row refers to.
+    /// Returns the parent that a row references.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the parent key cannot be encoded.
     pub fn of(&self, eval: &EvalContext, row: &[Datum]) -> Result<Parent> {
         if self.offsets.iter().any(|offset| row[*offset].is_null()) {
             return Ok(Parent::None);
@@ -78,34 +84,41 @@ impl<'a> ParentKey<'a> {
 /// A foreign key, seen from the parent.
 pub struct ChildKey<'a> {
     pub referrer: &'a Referrer,
-    /// Of the child, by which its rows are found; `None` for rows by their own keys.
+    /// The child table's index used to find child rows. It may be the clustered primary key.
     pub index: &'a IndexInfo,
     parent: &'a TableInfo,
-    /// In the parent, and in the child.
+    /// Column offsets as (parent, child) pairs.
     offsets: Vec<(usize, usize)>,
 }
 
-/// A row of a parent that was changed or deleted.
+/// An update or deletion of a parent row.
 pub struct Gone {
     pub old: Vec<Datum>,
-    /// What it is now, or what has taken its place.
+    /// The updated row, or the row that replaced it.
     pub new: Option<Vec<Datum>>,
     pub deleted: bool,
 }
 
 impl<'a> ChildKey<'a> {
+    /// Selects the child index that supports the foreign key.
+    ///
+    /// # Errors
+    ///
+    /// Returns an internal error if the child table has no index on the foreign key columns.
     pub fn new(parent: &'a TableInfo, referrer: &'a Referrer) -> Result<ChildKey<'a>> {
         let (child, key) = (&referrer.table, referrer.foreign_key());
         let theirs = key.parent_columns.iter().filter_map(|name| parent.column_offset(name));
         let offsets = theirs.zip(offsets_of(child, &key.columns)).collect();
-        // A transaction sees indexes that are newer than itself as unreadable; the oldest has served since the key was made.
+        // Indexes newer than the transaction are unreadable to it, so prefer the oldest, which has existed
+        // since the foreign key was created.
         let serves = child.indexes.iter().filter(|index| index.begins_with(&key.columns));
         let index = serves.min_by_key(|index| (!index.state.is_public(), index.id));
         let index = index.ok_or_else(|| Error::internal(format!("{} has no index", name_of(referrer))))?;
         Ok(ChildKey { referrer, index, parent, offsets })
     }
 
-    /// What becomes of children of this row; `None` if it keeps its key.
+    /// Returns the referential action for the children of this row, or `None` if the referenced key is
+    /// unchanged.
     pub fn action(&self, gone: &Gone) -> Option<ReferenceAction> {
         let kept =
             |new: &Vec<Datum>| self.offsets.iter().all(|(theirs, _)| gone.old[*theirs] == new[*theirs]);
@@ -114,12 +127,17 @@ impl<'a> ChildKey<'a> {
         }
         let key = self.referrer.foreign_key();
         let action = if gone.deleted { key.on_delete } else { key.on_update };
-        // A table's own rows do not follow changes of its keys.
+        // Updates do not cascade within a self-referencing table.
         let is_own = !gone.deleted && self.referrer.table.id == self.parent.id;
         Some(if is_own { ReferenceAction::Restrict } else { action })
     }
 
-    /// Where the entries, or rows, of a parent's children are; `None` where it can have none.
+    /// Returns the key range of the index entries (or rows) of a parent's children, or `None` if it cannot
+    /// have children.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the key prefix cannot be encoded.
     pub fn range(&self, eval: &EvalContext, parent: &[Datum]) -> Result<Option<KeyRange>> {
         let child = &*self.referrer.table;
         let mut values = Vec::with_capacity(self.offsets.len());
@@ -138,7 +156,7 @@ impl<'a> ChildKey<'a> {
         let clustered = child.is_clustered(self.index);
         if clustered && matches!(child.handle, HandleKind::Int { .. }) {
             let handle = handle_of_values(child, values)?;
-            let handle = handle.ok_or_else(|| Error::internal("a key of a child is no integer"))?;
+            let handle = handle.ok_or_else(|| Error::internal("foreign key value of an integer handle is not an integer"))?;
             return Ok(KeyRange::prefix(&row_key(child.id, &handle)));
         }
         let mut prefix = if clustered { row_prefix(child.id) } else { index_prefix(child, self.index) };
@@ -148,7 +166,11 @@ impl<'a> ChildKey<'a> {
         Ok(KeyRange::prefix(&prefix))
     }
 
-    /// Whether a row of the child, as it is now, is still among those of a range.
+    /// Returns whether the current version of a child row still falls within `range`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the row's foreign key values cannot be encoded.
     pub fn refers(&self, eval: &EvalContext, row: &[Datum], range: &KeyRange) -> Result<bool> {
         let child = &self.referrer.table;
         let stored = |(_, own): &(usize, usize)| to_storage(eval, &row[*own], &child.columns[*own].ty);
@@ -156,7 +178,7 @@ impl<'a> ChildKey<'a> {
         Ok(!values.iter().any(Datum::is_null) && self.range_of_values(&values)? == *range)
     }
 
-    /// A child's row after SET NULL, or CASCADE to what its parent has become.
+    /// Returns the child row after SET NULL (`parent` is `None`) or after CASCADE to the parent's new values.
     pub fn changed(&self, eval: &EvalContext, row: &[Datum], parent: Option<&Vec<Datum>>) -> Vec<Datum> {
         let mut row = row.to_vec();
         for (theirs, own) in &self.offsets {
@@ -176,7 +198,7 @@ fn offsets_of(table: &TableInfo, columns: &[ColumnId]) -> Vec<usize> {
     columns.iter().filter_map(|id| table.columns.iter().position(|column| column.id == *id)).collect()
 }
 
-/// A value in a column of another type; `None` if that cannot have it.
+/// Converts a value to another column type. Returns `None` if the conversion is lossy.
 fn converted(eval: &EvalContext, value: &Datum, from: &FieldType, to: &FieldType) -> Option<Datum> {
     let same = from.tp == to.tp && from.decimals == to.decimals && from.elems == to.elems;
     if same || from.is_string() || value.is_null() {
@@ -190,7 +212,7 @@ fn converted(eval: &EvalContext, value: &Datum, from: &FieldType, to: &FieldType
     (assign(there.clone(), to, from)? == *value).then_some(there)
 }
 
-/// `` `db`.`child`, CONSTRAINT `name` ``
+/// Formats the constraint name as `` `db`.`child`, CONSTRAINT `name` ``.
 pub fn name_of(referrer: &Referrer) -> String {
     constraint(&referrer.database.name, &referrer.table, referrer.foreign_key())
 }
@@ -199,13 +221,14 @@ fn constraint(database: &str, child: &TableInfo, key: &ForeignKeyInfo) -> String
     format!("`{database}`.`{}`, CONSTRAINT `{}`", child.name, key.name)
 }
 
-/// The constraint as errors spell it: names are not escaped.
+/// Formats the constraint for error messages. Names are not escaped.
 pub fn clause(database: &str, child: &TableInfo, key: &ForeignKeyInfo) -> String {
     let quoted = |name: &str| format!("`{name}`");
     format!("{} {}", constraint(database, child, key), definition(database, child, key, true, quoted))
 }
 
-/// ``FOREIGN KEY (`a`) REFERENCES `p` (`id`) ON DELETE CASCADE``. Errors do not tell what refuses anyway.
+/// Formats the definition, for example ``FOREIGN KEY (`a`) REFERENCES `p` (`id`) ON DELETE CASCADE``. NO
+/// ACTION is always omitted; error messages also omit SET DEFAULT.
 pub fn definition(
     database: &str,
     child: &TableInfo,
@@ -231,18 +254,18 @@ pub fn definition(
     text
 }
 
-/// A row's parent is not there.
+/// Returns the error for a child row whose parent does not exist (1452).
 pub fn no_parent(database: &str, child: &TableInfo, key: &ForeignKeyInfo) -> Error {
     Error::NoReferencedRow { key: clause(database, child, key) }
 }
 
-/// Children of a row are still there.
+/// Returns the error for a parent row that is still referenced (1451).
 pub fn has_children(referrer: &Referrer) -> Error {
     let (database, child) = (&referrer.database, &referrer.table);
     Error::ParentRowIsReferenced { key: clause(&database.name, child, referrer.foreign_key()) }
 }
 
-/// The database of a table, as messages name it.
+/// Returns the name of a table's database for error messages.
 pub fn database_of(schema: &InfoSchema, table: &TableInfo) -> Arc<str> {
     schema.table_by_id(table.id).map_or_else(|| "".into(), |(database, _)| database.name.as_str().into())
 }

@@ -1,11 +1,12 @@
-//! Index entries.
+//! Index entry encoding.
 //!
-//! Key: `t ‖ table_id ‖ _i ‖ index_id ‖ columns [‖ handle]`. The handle follows unless the entry is *distinct*: of a unique index
-//! and without NULL, so that the key alone must be unique. Strings stand there as their collation's sort keys, cut to
-//! the index's prefix length.
+//! Key: `t ‖ table_id ‖ _i ‖ index_id ‖ columns [‖ handle]`. The handle is appended unless the entry is
+//! *distinct*, meaning that the index is unique and no column is NULL. Strings are encoded as their collation
+//! sort keys, truncated to the index prefix length.
 //!
-//! Value: `flags ‖ [handle length (2 B) ‖ handle] ‖ restore`. A distinct entry keeps its handle there; `restore` is a row
-//! value (see `rutile_expr::row`) of the columns which the sort key does not give back, so that a covering read has them.
+//! Value: `flags ‖ [handle length (2 B) ‖ handle] ‖ restore`. A distinct entry stores its handle in the
+//! value. `restore` is a row value (see `rutile_expr::row`) with the columns that cannot be recovered from
+//! their sort keys, for use by covering reads.
 
 use bytes::Bytes;
 use rutile_client::KeyRange;
@@ -22,40 +23,48 @@ use crate::model::timestamp::to_storage;
 use crate::model::{HandleKind, IndexColumnInfo, IndexInfo, TableInfo};
 use rutile_error::{Error, Result};
 
-/// One index entry as it is stored.
+/// An encoded index entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
-    /// Its key.
+    /// Encoded key.
     pub key: Bytes,
-    /// Its value.
+    /// Encoded value.
     pub value: Bytes,
     /// Whether no other row may have this key.
     pub distinct: bool,
 }
 
-/// What the keys of an index begin with.
+/// Returns the key prefix of an index.
 pub fn index_prefix(table: &TableInfo, index: &IndexInfo) -> Vec<u8> {
     let mut key = row::indexes_prefix(table.id, 64);
     codec::encode_i64(&mut key, index.id.0);
     key
 }
 
-/// All entries of an index.
+/// Returns the key range of all entries of an index.
 pub fn index_range(table: &TableInfo, index: &IndexInfo) -> KeyRange {
     KeyRange::prefix(&index_prefix(table, index))
 }
 
-/// Appends one value as it stands in an index's key. `value` is as stored: TIMESTAMP in UTC.
+/// Appends one column value to an index key. `value` must be in stored form (TIMESTAMP in UTC).
+///
+/// # Errors
+///
+/// Fails if the value cannot be encoded as a key of this type.
 pub fn encode_value(out: &mut Vec<u8>, value: &Datum, ty: &FieldType, part: &IndexColumnInfo) -> Result<()> {
     Ok(index_key::encode(value, &key_part(ty, part), out)?)
 }
 
-/// How the expression library sees a column of an index.
+/// Describes an index column for the key codec.
 pub fn key_part<'a>(ty: &'a FieldType, part: &IndexColumnInfo) -> KeyPart<'a> {
     KeyPart { field_type: ty, prefix_len: part.prefix, descending: part.desc }
 }
 
-/// The key that a distinct entry with these column values has; `None` if one is NULL. Values are as stored.
+/// Returns the key of the distinct entry with these stored column values, or `None` if any value is NULL.
+///
+/// # Errors
+///
+/// Fails if a value cannot be encoded.
 pub fn unique_key(table: &TableInfo, index: &IndexInfo, values: &[Datum]) -> Result<Option<Bytes>> {
     if values.iter().any(Datum::is_null) {
         return Ok(None);
@@ -67,7 +76,11 @@ pub fn unique_key(table: &TableInfo, index: &IndexInfo, values: &[Datum]) -> Res
     Ok(Some(key.into()))
 }
 
-/// The handle that these values of the primary key's columns stand for. Values are as stored; `None` if one is NULL.
+/// Returns the handle for these stored primary key values, or `None` if any value is NULL.
+///
+/// # Errors
+///
+/// Fails if a value cannot be encoded or a clustered table has no primary key.
 pub fn handle_of_values(table: &TableInfo, values: &[Datum]) -> Result<Option<Handle>> {
     if values.iter().any(Datum::is_null) {
         return Ok(None);
@@ -87,7 +100,11 @@ pub fn handle_of_values(table: &TableInfo, values: &[Datum]) -> Result<Option<Ha
     }
 }
 
-/// The handle of a row, from its primary key's columns; `None` if the table has a hidden row id.
+/// Returns a row's handle from its primary key columns, or `None` if the table uses a hidden row ID.
+///
+/// # Errors
+///
+/// Fails if a value cannot be encoded or a clustered table has no primary key.
 pub fn handle_of_row(eval: &EvalContext, table: &TableInfo, row: &[Datum]) -> Result<Option<Handle>> {
     match &table.handle {
         HandleKind::Int { offset } => Ok(Handle::of_datum(&row[*offset])),
@@ -100,14 +117,18 @@ pub fn handle_of_row(eval: &EvalContext, table: &TableInfo, row: &[Datum]) -> Re
     }
 }
 
-/// The values of an index's columns in a row, as stored.
+/// Returns a row's values for the index columns, in stored form.
 pub fn stored_values(eval: &EvalContext, table: &TableInfo, index: &IndexInfo, row: &[Datum]) -> Vec<Datum> {
     let stored =
         |part: &IndexColumnInfo| to_storage(eval, &row[part.offset], table.columns[part.offset].key_type());
     index.columns.iter().map(stored).collect()
 }
 
-/// The key of a row's entry, and whether it is distinct.
+/// Returns the key of a row's index entry and whether the entry is distinct.
+///
+/// # Errors
+///
+/// Fails if a column value cannot be encoded.
 pub fn entry_key(
     eval: &EvalContext,
     table: &TableInfo,
@@ -120,7 +141,12 @@ pub fn entry_key(
     Ok((key.into(), distinct))
 }
 
-/// Appends what follows the index's prefix in a row's key. Answers whether no other row may have it.
+/// Appends the part of a row's index key that follows the index prefix. Returns whether the entry is
+/// distinct.
+///
+/// # Errors
+///
+/// Fails if a column value cannot be encoded.
 pub fn write_key(
     key: &mut Vec<u8>,
     eval: &EvalContext,
@@ -143,7 +169,11 @@ pub fn write_key(
     Ok(distinct)
 }
 
-/// A row's entry.
+/// Builds the index entry of a row.
+///
+/// # Errors
+///
+/// Fails if a column value cannot be encoded or the handle is too long.
 pub fn entry(
     eval: &EvalContext,
     table: &TableInfo,
@@ -157,7 +187,11 @@ pub fn entry(
     Ok(Entry { key, value: value.into(), distinct })
 }
 
-/// Appends the value of a row's entry. `handle`: where the key does not have it.
+/// Appends the value of a row's index entry. Pass `handle` if the key does not contain it.
+///
+/// # Errors
+///
+/// Fails if the encoded handle is longer than 65,535 bytes.
 pub fn write_value(
     value: &mut Vec<u8>,
     table: &TableInfo,
@@ -182,12 +216,16 @@ pub fn write_value(
     Ok(())
 }
 
-/// Whether the index keeps this column's value in the entry's value, as its key does not give it back.
+/// Returns whether the column is stored in the entry's value because it cannot be recovered from the key.
 pub fn is_restored(table: &TableInfo, part: &IndexColumnInfo) -> bool {
     part.prefix.is_none() && !index_key::is_restorable(&key_part(table.columns[part.offset].key_type(), part))
 }
 
-/// The handle of the row that an entry belongs to.
+/// Decodes the row handle from an index entry.
+///
+/// # Errors
+///
+/// Fails if the entry is malformed.
 pub fn handle_of_entry(table: &TableInfo, index: &IndexInfo, key: &[u8], value: &[u8]) -> Result<Handle> {
     if let (Some(handle), _) = split_value(value)? {
         return Handle::decode(&table.handle, handle);
@@ -199,8 +237,12 @@ pub fn handle_of_entry(table: &TableInfo, index: &IndexInfo, key: &[u8], value: 
     Handle::decode(&table.handle, rest)
 }
 
-/// The values of an index's columns in an entry, in the index's order and as stored; NULL for prefix columns,
-/// which an entry does not give back.
+/// Decodes the column values of an index entry, in index order and stored form. Prefix columns cannot be
+/// recovered and are returned as NULL.
+///
+/// # Errors
+///
+/// Fails if the entry is malformed.
 pub fn values_of_entry(table: &TableInfo, index: &IndexInfo, key: &[u8], value: &[u8]) -> Result<Vec<Datum>> {
     let mut rest = key.get(PREFIX_LEN + 8..).ok_or_else(|| Error::internal("an index key is too short"))?;
     let (_, restore) = split_value(value)?;
@@ -216,7 +258,7 @@ pub fn values_of_entry(table: &TableInfo, index: &IndexInfo, key: &[u8], value: 
     Ok(values)
 }
 
-/// `Duplicate entry '1-a' for key 't.u'`, for a row's values in the session's zone.
+/// Builds the error `Duplicate entry '1-a' for key 't.u'` from row values in the session time zone.
 pub fn duplicate(table: &TableInfo, index: &IndexInfo, row: &[Datum]) -> Error {
     let text = |part: &IndexColumnInfo| {
         let value = &row[part.offset];

@@ -1,4 +1,4 @@
-//! Rows and index entries of a table, and their mutation.
+//! The table layer: encodes and modifies rows and index entries.
 
 pub mod array_key;
 pub mod auto_id;

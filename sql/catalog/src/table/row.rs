@@ -1,8 +1,8 @@
-//! Keys of rows, and the handles that tell the rows of a table apart.
+//! Row keys, row values and handles.
 //!
-//! Row key: `t ‖ table_id (8 B) ‖ _r ‖ handle`. An integer handle takes 8 bytes, so that such a key has 19; a common handle
-//! is the memcomparable encoding of the primary key's columns. A row's value holds every column except the one that is an
-//! integer handle, which the key already tells.
+//! Row key: `t ‖ table_id (8 B) ‖ _r ‖ handle`. An integer handle takes 8 bytes, giving a 19-byte key. A
+//! common handle is the memcomparable encoding of the primary key columns. The row value holds every column
+//! except an integer handle column, which is already in the key.
 
 use bytes::Bytes;
 use rutile_client::KeyRange;
@@ -17,29 +17,30 @@ use crate::model::timestamp::{from_storage, to_storage};
 use crate::model::{HandleKind, TableId, TableInfo};
 use rutile_error::{Error, Result};
 
-/// First byte of every key of a table.
+/// First byte of every table key.
 pub const TABLE_PREFIX: u8 = b't';
-/// Between the table's id and an index's id.
+/// Separator between the table ID and the index ID.
 pub const INDEX_MARK: &[u8; 2] = b"_i";
 
 const SIGN: u64 = 1 << 63;
 
-/// What identifies a row within its table; ordered as the keys are.
+/// The identifier of a row within its table. Handles sort in key order.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Handle {
-    /// An integer primary key or a hidden row id, as bits that order like the value: signed values have the sign bit flipped.
+    /// An integer primary key or hidden row ID in order-preserving form: signed values have the sign bit
+    /// flipped.
     Int(u64),
     /// The encoded columns of a primary key.
     Common(Bytes),
 }
 
 impl Handle {
-    /// Of a hidden row id or a signed integer primary key.
+    /// Creates a handle from a hidden row ID or a signed integer primary key.
     pub fn of_i64(value: i64) -> Handle {
         Handle::Int(value as u64 ^ SIGN)
     }
 
-    /// Of an integer primary key; `None` for what is no integer.
+    /// Creates a handle from an integer primary key. Returns `None` for a non-integer value.
     pub fn of_datum(value: &Datum) -> Option<Handle> {
         match value {
             Datum::Int(v) => Some(Handle::of_i64(*v)),
@@ -48,7 +49,7 @@ impl Handle {
         }
     }
 
-    /// The integer, if it is one.
+    /// Returns the value of an integer handle, or `None` for a common handle.
     pub fn to_datum(&self, unsigned: bool) -> Option<Datum> {
         match self {
             Handle::Int(bits) if unsigned => Some(Datum::UInt(*bits)),
@@ -57,7 +58,7 @@ impl Handle {
         }
     }
 
-    /// The hidden row id, or a signed integer primary key.
+    /// Returns the hidden row ID or signed integer primary key, or `None` for a common handle.
     pub fn as_i64(&self) -> Option<i64> {
         match self {
             Handle::Int(bits) => Some((bits ^ SIGN) as i64),
@@ -65,7 +66,7 @@ impl Handle {
         }
     }
 
-    /// Appends it as it stands in keys.
+    /// Appends the handle in key encoding.
     pub fn encode(&self, out: &mut Vec<u8>) {
         match self {
             Handle::Int(bits) => out.extend_from_slice(&bits.to_be_bytes()),
@@ -73,14 +74,18 @@ impl Handle {
         }
     }
 
-    /// Reads what is left of a key as a handle of this kind.
+    /// Decodes the remainder of a key as a handle of the given kind.
+    ///
+    /// # Errors
+    ///
+    /// Fails if an integer handle is not 8 bytes long.
     pub fn decode(kind: &HandleKind, bytes: &[u8]) -> Result<Handle> {
         match kind {
             HandleKind::Common => Ok(Handle::Common(Bytes::copy_from_slice(bytes))),
             HandleKind::Int { .. } | HandleKind::Hidden => {
                 let bits: [u8; 8] = bytes
                     .try_into()
-                    .map_err(|_| Error::internal("a row key has a handle of a wrong length"))?;
+                    .map_err(|_| Error::internal("row key has a handle of invalid length"))?;
                 Ok(Handle::Int(u64::from_be_bytes(bits)))
             }
         }
@@ -95,34 +100,34 @@ fn prefix(table: TableId, mark: &[u8; 2], capacity: usize) -> Vec<u8> {
     key
 }
 
-/// What the keys of a table's rows begin with.
+/// Returns the key prefix of a table's rows.
 pub fn row_prefix(table: TableId) -> Vec<u8> {
     prefix(table, ROW_MARK, 8)
 }
 
-/// What the keys of all a table's indexes begin with.
+/// Returns the key prefix shared by all indexes of a table.
 pub(super) fn indexes_prefix(table: TableId, capacity: usize) -> Vec<u8> {
     prefix(table, INDEX_MARK, capacity)
 }
 
-/// The key of a row.
+/// Returns the key of a row.
 pub fn row_key(table: TableId, handle: &Handle) -> Bytes {
     let mut key = row_prefix(table);
     handle.encode(&mut key);
     key.into()
 }
 
-/// All rows of a table.
+/// Returns the key range of all rows of a table.
 pub fn row_range(table: TableId) -> KeyRange {
     KeyRange::prefix(&row_prefix(table))
 }
 
-/// Everything of a table: rows and indexes.
+/// Returns the key range of a whole table: rows and indexes.
 pub fn table_range(table: TableId) -> KeyRange {
     KeyRange::prefix(&prefix(table, ROW_MARK, 0)[..PREFIX_LEN - 2])
 }
 
-/// The same key in another table, or partition, of the same definition.
+/// Rewrites a key for another table or partition with the same definition.
 pub fn key_in(table: TableId, key: &[u8]) -> Bytes {
     let mut moved = prefix(table, ROW_MARK, key.len());
     moved.truncate(PREFIX_LEN - ROW_MARK.len());
@@ -130,20 +135,28 @@ pub fn key_in(table: TableId, key: &[u8]) -> Bytes {
     moved.into()
 }
 
-/// The table that a key belongs to.
+/// Returns the ID of the table that a key belongs to.
 pub fn table_of_key(key: &[u8]) -> TableId {
     let id = key.strip_prefix(&[TABLE_PREFIX]).and_then(|mut id| codec::decode_i64(&mut id).ok());
     TableId(id.unwrap_or_default())
 }
 
-/// The handle in a row's key.
+/// Decodes the handle from a row key.
+///
+/// # Errors
+///
+/// Fails if the key is too short or the handle has an invalid length.
 pub fn handle_of_row_key(table: &TableInfo, key: &[u8]) -> Result<Handle> {
     let handle = key.get(PREFIX_LEN..).ok_or_else(|| Error::internal("a row key is too short"))?;
     Handle::decode(&table.handle, handle)
 }
 
-/// The value of a row: every writable column but the integer handle. `row` has one datum per column of the table, in the
-/// session's time zone.
+/// Encodes a row value with every writable column except the integer handle. `row` has one datum per table
+/// column, in the session time zone.
+///
+/// # Errors
+///
+/// Currently never fails.
 pub fn encode_row(eval: &EvalContext, table: &TableInfo, row: &[Datum]) -> Result<Bytes> {
     let handle = int_handle(table);
     let mut utc = Vec::new();
@@ -164,8 +177,12 @@ pub fn encode_row(eval: &EvalContext, table: &TableInfo, row: &[Datum]) -> Resul
     Ok(value.into())
 }
 
-/// The row of a key's handle and its value: one datum per column of the table, in the session's time zone. Columns
-/// that the row was written without have what the column's addition said.
+/// Decodes a row into one datum per table column, in the session time zone. Columns added after the row was
+/// written get their original default.
+///
+/// # Errors
+///
+/// Fails if the row value is malformed.
 pub fn decode_row(
     eval: &EvalContext,
     table: &TableInfo,
@@ -191,7 +208,7 @@ pub fn decode_row(
     Ok(row)
 }
 
-/// The offset of the column that is the handle, if one is.
+/// Returns the offset of the integer handle column, if there is one.
 fn int_handle(table: &TableInfo) -> Option<usize> {
     match table.handle {
         HandleKind::Int { offset } => Some(offset),

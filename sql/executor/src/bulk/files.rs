@@ -1,4 +1,4 @@
-//! Sorted pairs in, table files in the stores out.
+//! SST ingestion: cuts a sorted stream of pairs into SST files and ingests them into the stores.
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -12,33 +12,42 @@ use super::{MEMORY_BYTES_MAX, Pace, blocking, spill};
 use rutile_error::{Error, Result};
 use rutile_planner::context::StatementContext;
 
-/// Keys and values of one file, about.
+/// Approximate size of the keys and values in one SST file.
 pub const FILE_BYTES: usize = 16 << 20;
-/// Less is divided into so many files all the same: nothing is written while the first one is merged, and nothing else beside the last one.
+/// Minimum number of files for a small input. Smaller files shorten the start and the end of the pipeline,
+/// where merging and writing do not overlap.
 const FILES_MIN: usize = 12;
-/// Each file costs some syncs.
+/// Minimum file size, because each file costs several fsyncs.
 const FILE_BYTES_MIN: usize = 2 << 20;
-/// Files that are written at a time.
+/// Maximum number of files ingested concurrently.
 const FILES_AHEAD: usize = 2;
-/// What comes in order is sent when it is so much.
+/// Buffered size at which already ordered input is flushed.
 const GROUP_BYTES: usize = 4 * FILE_BYTES;
 
-/// What became of pairs.
+/// The result of an ingestion.
 pub enum Taken {
-    /// So many were taken in.
+    /// All pairs were ingested; holds their number.
     All(u64),
-    /// This pair's key was there twice, with another value.
+    /// This pair's key occurred twice with different values.
     Twice(KvPair),
 }
 
-/// Sends what a merge gives to the stores, file by file, as committed at `ts`. Nobody waits for it: it makes way for what clients ask.
+/// Ingests the output of a merge, file by file, as committed at `ts`. Runs at background priority.
+///
+/// # Errors
+///
+/// Fails if the merge or an ingest request fails, or the statement is cancelled.
 pub async fn take_in(mut merge: Merge, ts: Timestamp, ctx: &StatementContext) -> Result<Taken> {
     let file_bytes =
         merge.bytes().map_or(FILE_BYTES, |all| (all / FILES_MIN).clamp(FILE_BYTES_MIN, FILE_BYTES));
     take_in_all(move || merge.next(), file_bytes, ts, Pace::MakesWay, ctx).await
 }
 
-/// Sends pairs, whose keys ascend, as [`take_in`] does.
+/// Ingests the pairs returned by `next`, which must be in ascending key order. See [`ingest`].
+///
+/// # Errors
+///
+/// Fails if `next` or an ingest request fails, or the statement is cancelled.
 pub async fn take_in_all(
     mut next: impl FnMut() -> Result<Option<KvPair>> + Send + 'static,
     file_bytes: usize,
@@ -59,7 +68,7 @@ pub async fn take_in_all(
                     if last.value != pair.value {
                         return Ok((count, Some(pair)));
                     }
-                    // An element that an array has twice.
+                    // An identical pair comes from a repeated array element in a multi-valued index.
                     continue;
                 }
                 bytes += pair.key.len() + pair.value.len();
@@ -108,25 +117,29 @@ async fn send(
     Ok(())
 }
 
-/// Chunks on their way into files.
+/// Buffers sorted chunks and ingests them as SST files.
 pub struct Files<'a> {
     ts: Timestamp,
     ctx: &'a StatementContext,
-    /// What all keys begin with, in bytes.
+    /// Length of the prefix shared by all keys.
     common: usize,
-    /// Chunks come about in the order of their keys, and have none in common.
+    /// Whether chunks arrive roughly in key order and have no keys in common.
     in_order: bool,
     waiting: Vec<Sorted>,
     held: Reservation,
 }
 
 impl<'a> Files<'a> {
-    /// Of pairs that are committed at `ts`.
+    /// Creates an ingester for pairs committed at `ts`.
     pub fn new(ts: Timestamp, common: usize, in_order: bool, ctx: &'a StatementContext) -> Files<'a> {
         Files { ts, ctx, common, in_order, waiting: Vec::new(), held: ctx.memory.reserve() }
     }
 
-    /// Adds a chunk. Says what was the matter with those before.
+    /// Adds a chunk. If this triggers a flush, returns the duplicate pair that it found, if any.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the memory quota is exceeded, or if spilling or ingestion fails.
     pub async fn add(&mut self, chunk: Chunk) -> Result<Option<KvPair>> {
         self.held.grow(chunk.bytes())?;
         self.waiting.push(Sorted::Here(chunk));
@@ -140,7 +153,11 @@ impl<'a> Files<'a> {
         Ok(None)
     }
 
-    /// Sends what is left; gives a pair whose key was there before with another value.
+    /// Ingests the buffered chunks. Returns a pair whose key occurred twice with different values, if any.
+    ///
+    /// # Errors
+    ///
+    /// Fails if merging or ingestion fails.
     pub async fn finish(&mut self) -> Result<Option<KvPair>> {
         let (waiting, common) = (std::mem::take(&mut self.waiting), self.common);
         let merge = blocking(move || Merge::new(waiting, common)).await?;

@@ -1,11 +1,11 @@
-//! Many rows into an empty table, past transactions.
+//! Bulk load into an empty table, bypassing transactions.
 //!
-//! The rows come checked and converted, in the order of the statement. What is stored of them, rows and index entries, is sorted, and goes as
-//! files under a new id that nobody knows ([`super::publish`]); then that id takes the place of the table's. A table that is being made
-//! and that nobody else sees is filled as it is.
+//! Rows arrive validated and converted, in statement order. Their row and index pairs are sorted and ingested
+//! as SST files into a staging table with an unpublished ID (see `publish`), which then replaces the table's
+//! ID. A table that is still being created, and is invisible to other sessions, is filled directly.
 //!
-//! Each pair carries the number of its row behind its value, until it goes into a file. So rows with the same unique key are told apart
-//! ([`super::twins`]), and what belongs to one that is left out is left out as well.
+//! Until ingestion, each value carries its row number as a suffix. This distinguishes rows with the same
+//! unique key (see `duplicates`) and allows all pairs of a skipped row to be dropped.
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
@@ -30,33 +30,34 @@ use rutile_catalog::table::{Handle, Row, index};
 use rutile_error::{Error, Result};
 use rutile_planner::context::StatementContext;
 
-/// Rows whose pairs are made together.
+/// Number of rows encoded per batch.
 const BATCH_ROWS: usize = 4096;
-/// How long those who use the table are waited for, with everybody else waiting behind them.
+/// Minimum time to wait for the table's metadata lock holders. Other statements queue behind the load during
+/// this wait.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// Behind a value: the number of its row.
+/// Length of the row number suffix of a value.
 pub(super) const NUMBER_LEN: usize = 8;
 
-/// A row on its way: its number within the statement, from 1.
+/// A row with its 1-based number within the statement.
 type Numbered = (u64, Row, Handle);
 
-/// What becomes of a row whose unique key another one has.
+/// The action for a row with a duplicate unique key.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum OnTwin {
     Fail,
-    /// The first one stays, and a warning tells.
+    /// Keep the first row and skip the others with a warning.
     Skip,
 }
 
-/// Rows of one statement on their way into an empty table.
+/// A bulk load of one statement's rows into an empty table.
 pub struct Load {
     ctx: Arc<StatementContext>,
     catalog: Arc<Catalog>,
     encoder: Arc<Encoder>,
     table: Arc<TableInfo>,
-    /// From before there was anything under the new id.
+    /// A snapshot taken before the staging table has data. It holds back the GC safe point.
     _since: Snapshot,
-    /// Rows, and entries index by index.
+    /// The key space of the rows, followed by one per index.
     spaces: Vec<Space>,
     batch: Vec<Numbered>,
     encoding: VecDeque<JoinHandle<Result<Vec<Chunk>>>>,
@@ -65,26 +66,26 @@ pub struct Load {
     begun: Instant,
 }
 
-/// What is sorted together.
+/// The pairs that are sorted together: the rows, or the entries of one index.
 pub(super) struct Space {
-    /// `None`: the rows themselves.
+    /// The index, or `None` for the rows.
     pub index: Option<Arc<IndexInfo>>,
-    /// What all keys begin with, in bytes.
+    /// Length of the prefix shared by all keys.
     pub common: usize,
     pub sorted: Vec<Sorted>,
-    /// The last key so far, as long as each was larger than those before.
+    /// The last key so far, or `None` once keys are no longer strictly ascending.
     last: Option<Bytes>,
 }
 
-/// How a load ended.
+/// The result of a bulk load.
 pub enum Loaded {
-    /// The rows are there, but for so many.
+    /// All rows were loaded except `skipped` duplicates.
     Done { skipped: u64 },
-    /// Others have come to use the table: the rows are to be written as any others are.
+    /// The table came into use concurrently. The staged rows must be inserted transactionally instead.
     Refused(Aside),
 }
 
-/// Rows under an id that did not become the table's.
+/// Reads back the rows of a staging table that could not be published.
 pub struct Aside {
     table: Arc<TableInfo>,
     eval: Arc<EvalContext>,
@@ -99,7 +100,11 @@ impl Aside {
         Aside { table, eval, at, left, pages: None }
     }
 
-    /// The next rows; none at the end.
+    /// Returns the next page of rows, or an empty vector at the end.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the scan fails or a row cannot be decoded.
     pub async fn next(&mut self) -> Result<Vec<(Row, Handle)>> {
         loop {
             let page = match &mut self.pages {
@@ -120,7 +125,13 @@ impl Aside {
 }
 
 impl Load {
-    /// Begins to load a table, if it can be done so, with what the statement's transaction has written to it.
+    /// Starts a bulk load, taking over the rows that the statement's transaction has already written. Returns
+    /// `None` if the table or transaction is not eligible.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a storage request or the creation of the staging table fails, or the memory quota is
+    /// exceeded.
     pub async fn begin(
         table: &Arc<TableInfo>,
         eval: &EvalContext,
@@ -159,7 +170,7 @@ impl Load {
         Ok(Some(load))
     }
 
-    /// What was written so far comes along; no two of these rows have a unique key in common.
+    /// Moves the transaction's buffered writes into the load. These rows have no duplicate unique keys.
     async fn take_over(&mut self, txn: &Transaction) -> Result<()> {
         let mut chunks = self.encoder.builders();
         let (old, new) = (self.table.physical_ids(), self.encoder.target.physical_ids());
@@ -177,7 +188,11 @@ impl Load {
         self.add(chunks.into_iter().map(ChunkBuilder::sorted).collect()).await
     }
 
-    /// Adds a row, whose number is higher than those before.
+    /// Adds a row. Row numbers must be increasing.
+    ///
+    /// # Errors
+    ///
+    /// Fails if encoding or spilling fails, the memory quota is exceeded, or the statement is cancelled.
     pub async fn push(&mut self, number: u64, row: Row, handle: Handle) -> Result<()> {
         self.rows += 1;
         self.batch.push((number, row, handle));
@@ -187,7 +202,7 @@ impl Load {
         Ok(())
     }
 
-    /// Makes pairs of the rows, beside what makes the next rows.
+    /// Encodes the current batch on a blocking thread while the next rows are produced.
     async fn encode(&mut self) -> Result<()> {
         self.ctx.check_cancelled()?;
         let (encoder, batch) = (Arc::clone(&self.encoder), std::mem::take(&mut self.batch));
@@ -217,7 +232,12 @@ impl Load {
         Ok(())
     }
 
-    /// No more rows come.
+    /// Resolves duplicates, ingests all pairs and publishes the table.
+    ///
+    /// # Errors
+    ///
+    /// Returns `DupEntry` for a duplicate key with `OnDuplicate::Fail`. Also fails if ingestion or publishing
+    /// fails.
     pub async fn finish(mut self, on_twin: OnTwin) -> Result<Loaded> {
         self.encode().await?;
         while !self.encoding.is_empty() {
@@ -241,7 +261,7 @@ impl Load {
                 Ok(None)
             };
             if let Taken::Twice(_) = take_in_all(next, FILE_BYTES, ts, Pace::Straight, &self.ctx).await? {
-                return Err(Error::internal("two rows of a load have the same key"));
+                return Err(Error::internal("duplicate key in bulk load"));
             }
         }
         self.held.set(0);
@@ -256,7 +276,7 @@ impl Load {
         Ok(Loaded::Done { skipped: count })
     }
 
-    /// The rows that are left out.
+    /// Finds duplicate rows and returns the numbers of the rows to skip.
     async fn twins(&mut self, on_twin: OnTwin) -> Result<HashSet<u64>> {
         let spaces = self.spaces.iter().filter(|space| space.may_have_twins(&self.table));
         let spaces: Vec<_> = spaces.map(|space| (space.index.clone(), space.open())).collect();
@@ -299,7 +319,7 @@ fn is_possible(table: &TableInfo, ctx: &StatementContext) -> bool {
         && (table.foreign_keys.is_empty() || !ctx.settings.foreign_key_checks)
 }
 
-/// A value with the number of its row behind it.
+/// Appends the row number to a value.
 fn numbered(value: &[u8], number: u64) -> Vec<u8> {
     let mut numbered = Vec::with_capacity(value.len() + NUMBER_LEN);
     numbered.extend_from_slice(value);
@@ -307,10 +327,10 @@ fn numbered(value: &[u8], number: u64) -> Vec<u8> {
     numbered
 }
 
-/// A pair as it is stored, and the number of its row.
+/// Splits a pair into its stored form and its row number.
 pub(super) fn split_number(mut pair: KvPair) -> Result<(KvPair, u64)> {
     let at = pair.value.len().checked_sub(NUMBER_LEN);
-    let at = at.ok_or_else(|| Error::internal("a pair without the number of its row"))?;
+    let at = at.ok_or_else(|| Error::internal("bulk load pair has no row number"))?;
     let number = codec::decode_u64(&mut &pair.value[at..]);
     pair.value.truncate(at);
     Ok((pair, number.map_err(|error| Error::internal(error.to_string()))?))
@@ -337,7 +357,7 @@ impl Space {
         self.sorted.push(Sorted::Here(chunk));
     }
 
-    /// Keys that came in order are different.
+    /// Returns whether duplicates are possible. Keys that arrived in strictly ascending order are distinct.
     fn may_have_twins(&self, table: &TableInfo) -> bool {
         let is_unique = match &self.index {
             Some(index) => index.unique,
@@ -346,15 +366,15 @@ impl Space {
         is_unique && self.last.is_none()
     }
 
-    /// All pairs, once more.
+    /// Returns the sorted sources and prefix length for another pass over all pairs.
     fn open(&self) -> (Vec<Sorted>, usize) {
         (self.sorted.clone(), self.common)
     }
 }
 
-/// Makes what is stored of rows.
+/// Encodes rows into row and index pairs.
 struct Encoder {
-    /// Whose ids the keys have.
+    /// The table whose IDs are used in the keys.
     target: Arc<TableInfo>,
     table: Arc<TableInfo>,
     eval: Arc<EvalContext>,
@@ -375,14 +395,14 @@ impl Encoder {
         self.target.indexes.iter().filter(|index| !self.target.is_clustered(index))
     }
 
-    /// The place among the spaces of what has this key.
+    /// Returns the position of the key space that contains `key`.
     fn place_of(&self, key: &Bytes) -> Result<usize> {
         let table = TableInfo { id: row::table_of_key(key), ..TableInfo::clone(&self.target) };
         if row::row_range(table.id).contains(key) {
             return Ok(0);
         }
         let place = self.entry_indexes().position(|info| index::index_range(&table, info).contains(key));
-        place.map(|place| place + 1).ok_or_else(|| Error::internal("an entry of no index"))
+        place.map(|place| place + 1).ok_or_else(|| Error::internal("key belongs to no index of the table"))
     }
 
     fn encode(&self, rows: &[Numbered]) -> Result<Vec<Chunk>> {

@@ -1,4 +1,5 @@
-//! Much at once: pairs are sorted, on disk where memory does not do, and go to the stores as files, past transactions.
+//! Bulk load: key-value pairs are sorted, spilling to disk if needed, and ingested into the stores as SST
+//! files, bypassing transactions.
 
 pub mod files;
 pub mod load;
@@ -11,20 +12,24 @@ use rutile_expr::background;
 use self::sort::{Merge, Run, Sorted};
 use rutile_error::{Error, Result};
 
-/// Pairs kept in memory, whatever a statement may take.
+/// Maximum size of the pairs buffered in memory, regardless of the statement's memory quota.
 pub const MEMORY_BYTES_MAX: usize = 512 << 20;
 
-/// Whom long work gives way to.
+/// Scheduling priority of long-running work.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Pace {
-    /// What clients wait for.
+    /// Yields to foreground requests.
     MakesWay,
-    /// Nobody: a client waits for it.
+    /// Runs at full speed because a client is waiting.
     Straight,
 }
 
 impl Pace {
-    /// Does what keeps a processor busy.
+    /// Runs CPU-bound work off the async runtime at this priority.
+    ///
+    /// # Errors
+    ///
+    /// Returns the error of `work`, or an internal error if it panics.
     pub async fn run<T: Send + 'static>(
         self,
         work: impl FnOnce() -> Result<T> + Send + 'static,
@@ -37,7 +42,11 @@ impl Pace {
     }
 }
 
-/// Puts what is in memory on disk. All keys have their first `common` bytes in common.
+/// Merges the in-memory chunks into one run on disk. All keys share their first `prefix_len` bytes.
+///
+/// # Errors
+///
+/// Fails if the temporary file cannot be written.
 pub async fn spill(sorted: &mut Vec<Sorted>, common: usize, pace: Pace) -> Result<()> {
     let here: Vec<Sorted> = sorted.extract_if(.., |sorted| matches!(sorted, Sorted::Here(_))).collect();
     let run = pace.run(move || Run::write(&mut Merge::new(here, common)?)).await?;
@@ -45,7 +54,11 @@ pub async fn spill(sorted: &mut Vec<Sorted>, common: usize, pace: Pace) -> Resul
     Ok(())
 }
 
-/// Work that keeps a processor busy, and gives way to what clients wait for.
+/// Runs CPU-bound work at background priority.
+///
+/// # Errors
+///
+/// Returns the error of `work`, or an internal error if it panics.
 pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
     Pace::MakesWay.run(work).await
 }

@@ -1,7 +1,8 @@
-//! A new id for the rows of a table: made and filled while nobody knows it, then put in the old one's place in one step.
+//! Publishing a bulk load: a staging table is filled under a new ID and then atomically replaces the original
+//! table.
 //!
-//! Until that step, what is under the new id is noted as garbage: whoever fills it may fail or vanish at any time. Garbage collection
-//! leaves it alone as long as somebody holds a snapshot from before the note.
+//! Until then, the staging data is registered as garbage, because the loader may fail or crash at any time.
+//! GC does not delete it while a snapshot older than the registration is held.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +15,11 @@ use rutile_catalog::table::{auto_id, row};
 use rutile_error::{Error, Result};
 use rutile_planner::context::StatementContext;
 
-/// The table under an id that nobody knows.
+/// Creates a staging table: a copy of the definition with new, unpublished IDs.
+///
+/// # Errors
+///
+/// Fails if the catalog change cannot be committed.
 pub async fn aside(table: &TableInfo, catalog: &Catalog) -> Result<TableInfo> {
     let mut aside = table.clone();
     catalog
@@ -26,7 +31,11 @@ pub async fn aside(table: &TableInfo, catalog: &Catalog) -> Result<TableInfo> {
     Ok(aside)
 }
 
-/// Whether a table has no rows that are committed.
+/// Returns whether a table has no committed rows.
+///
+/// # Errors
+///
+/// Fails if a timestamp or scan request fails.
 pub async fn is_empty(table: &TableInfo, ctx: &StatementContext) -> Result<bool> {
     let now = ctx.client.snapshot(ctx.client.timestamp().await?);
     for id in table.physical_ids() {
@@ -38,8 +47,13 @@ pub async fn is_empty(table: &TableInfo, ctx: &StatementContext) -> Result<bool>
     Ok(true)
 }
 
-/// Puts `full` in the place of the table, which the statement has found empty. False if that cannot be: the table has been changed, has
-/// rows by now, or is used for longer than `patience`.
+/// Replaces a table that the statement found empty with `staging`. Returns `false` if the table has been
+/// altered, has rows by now, or stays in use for longer than `timeout`.
+///
+/// # Errors
+///
+/// Returns `QueryInterrupted` if cancelled, `SchemaChanged` if the exclusive access was lost, or a storage
+/// error.
 pub async fn replace(
     table: &Arc<TableInfo>,
     full: &TableInfo,
@@ -53,7 +67,7 @@ pub async fn replace(
     }
     let replaced = replace_closed(table, full, *own, patience, ctx, catalog).await;
     if !matches!(replaced, Ok(true)) {
-        // Still the same, and held on to again before others may change it.
+        // The table is unchanged. Reacquire its metadata lock before other sessions can alter it.
         if let Some(used) = ctx.used.get() {
             used.touch([table]);
         }
@@ -120,7 +134,8 @@ async fn replace_closed(
     Ok(true)
 }
 
-/// Numbers that the rows have are not given out again under the new id.
+/// Carries the AUTO_INCREMENT and row ID counters over to the staging table, so that values in use are not
+/// allocated again.
 async fn go_on_numbering(table: &TableInfo, full: &TableInfo, ctx: &StatementContext) -> Result<()> {
     let next = auto_id::peek(&ctx.client, table).await?;
     if table.auto_column().is_some() && next > 1 {

@@ -1,5 +1,5 @@
-//! Sorts pairs: chunks that fit in a processor's cache are sorted as they come, and merged at the end. What does not fit in memory is merged
-//! into runs on disk before.
+//! External merge sort for key-value pairs. Chunks that fit in the CPU cache are sorted as they arrive and
+//! merged at the end. Data that does not fit in memory is first merged into runs on disk.
 
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
@@ -16,30 +16,30 @@ use rutile_expr::background;
 
 use rutile_error::{Error, Result};
 
-/// Pairs are written and read back in frames of about this size.
+/// Approximate size of the frames in which runs are written and read.
 const FRAME_BYTES: usize = 256 << 10;
 
-/// An entry of an index of one number, about.
+/// Typical size of an entry in an index on one integer column.
 const PAIR_BYTES_USUAL: usize = 48;
 
-/// A pair in a chunk's bytes: its key, and right behind it its value.
+/// The location of a pair in a chunk's buffer. The value directly follows the key.
 struct Slot {
-    /// What decides between most keys.
+    /// Abbreviated key, which decides most comparisons.
     head: u128,
     at: u32,
     key: u32,
     value: u32,
 }
 
-/// Pairs that are being gathered.
+/// Collects pairs for one sorted chunk.
 pub struct ChunkBuilder {
-    /// What all keys begin with, in bytes.
+    /// Length of the prefix shared by all keys.
     common: usize,
     data: Vec<u8>,
     slots: Vec<Slot>,
 }
 
-/// Sorted pairs in memory. A clone goes on from where it was made.
+/// Sorted pairs in memory. A clone continues from the same read position.
 #[derive(Clone)]
 pub struct Chunk {
     data: Bytes,
@@ -51,7 +51,7 @@ fn on_disk(error: std::io::Error) -> Error {
     Error::internal(format!("sorting on disk: {error}"))
 }
 
-/// 16 bytes behind what all keys begin with.
+/// Returns the abbreviated key: the 16 bytes after the common prefix, zero-padded.
 fn head_of(key: &[u8], common: usize) -> u128 {
     let rest = key.get(common..).unwrap_or_default();
     match rest.first_chunk::<16>() {
@@ -65,12 +65,12 @@ fn head_of(key: &[u8], common: usize) -> u128 {
 }
 
 impl ChunkBuilder {
-    /// For keys that have their first `common` bytes in common.
+    /// Creates a builder for keys that share their first `prefix_len` bytes.
     pub fn new(common: usize) -> Self {
         ChunkBuilder { common, data: Vec::new(), slots: Vec::new() }
     }
 
-    /// The same, with room for so many pairs.
+    /// Like [`ChunkBuilder::new`], with capacity for `pairs` pairs.
     pub fn with_capacity(common: usize, pairs: usize) -> Self {
         ChunkBuilder {
             common,
@@ -80,6 +80,10 @@ impl ChunkBuilder {
     }
 
     /// Adds a pair.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the chunk exceeds 4 GiB.
     pub fn push(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
         let at = u32::try_from(self.data.len()).map_err(|_| Error::internal("a chunk is too large"))?;
         self.slots.push(Slot {
@@ -93,17 +97,17 @@ impl ChunkBuilder {
         Ok(())
     }
 
-    /// What it takes in memory.
+    /// Returns the memory usage in bytes.
     pub fn bytes(&self) -> usize {
         self.data.len() + self.slots.len() * size_of::<Slot>()
     }
 
-    /// The pairs in the order of their keys.
+    /// Sorts the pairs by key.
     pub fn sorted(mut self) -> Chunk {
         let data = self.data;
         let key = |slot: &Slot| &data[slot.at as usize..(slot.at + slot.key) as usize];
         self.slots.sort_unstable_by(|a, b| a.head.cmp(&b.head).then_with(|| key(a).cmp(key(b))));
-        // Moved while they are in the processor's cache: whoever merges and writes them reads straight on.
+        // Reorder the data while it is in the CPU cache, so that merging and writing read it sequentially.
         let mut in_order = Vec::with_capacity(data.len());
         for slot in &mut self.slots {
             let at = std::mem::replace(&mut slot.at, in_order.len() as u32) as usize;
@@ -114,7 +118,7 @@ impl ChunkBuilder {
 }
 
 impl Chunk {
-    /// What it takes in memory.
+    /// Returns the memory usage in bytes.
     pub fn bytes(&self) -> usize {
         self.data.len() + self.slots.len() * size_of::<Slot>()
     }
@@ -128,7 +132,7 @@ impl Chunk {
         self.data.slice(slot.at as usize..(slot.at + slot.key) as usize)
     }
 
-    /// The first and the last key, unless one is there twice.
+    /// Returns the first and last key, or `None` if the chunk is empty or contains a duplicate key.
     pub fn distinct_bounds(&self) -> Option<(Bytes, Bytes)> {
         let is_twin = |two: &[Slot]| two[0].head == two[1].head && self.key(&two[0]) == self.key(&two[1]);
         let (first, last) = (self.slots.first()?, self.slots.last()?);
@@ -143,11 +147,12 @@ impl Chunk {
     }
 }
 
-/// Sorted pairs on disk. The file is gone when nobody has it open any more. A clone goes on from where it was made.
+/// A sorted run in an unlinked temporary file, which is freed when the last clone is dropped. A clone
+/// continues from the same read position.
 #[derive(Clone)]
 pub struct Run {
     file: Arc<File>,
-    /// Of the next frame.
+    /// File offset of the next frame.
     at: u64,
     frame: Bytes,
 }
@@ -162,7 +167,11 @@ impl Run {
         Ok(file)
     }
 
-    /// Writes what a merge gives.
+    /// Writes the output of a merge to a new run.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the merge fails or the temporary file cannot be written.
     pub fn write(merge: &mut Merge) -> Result<Run> {
         let mut file = BufWriter::with_capacity(FRAME_BYTES, Run::create().map_err(on_disk)?);
         let mut frame = BytesMut::with_capacity(FRAME_BYTES + (4 << 10));
@@ -204,7 +213,7 @@ impl Run {
     }
 }
 
-/// Where sorted pairs are.
+/// A source of sorted pairs, in memory or on disk.
 #[derive(Clone)]
 pub enum Sorted {
     Here(Chunk),
@@ -227,7 +236,7 @@ struct First {
 }
 
 impl Ord for First {
-    /// The heap's largest is the smallest key.
+    /// Reversed, so that the max-heap yields the smallest key.
     fn cmp(&self, other: &Self) -> Ordering {
         other.head.cmp(&self.head).then_with(|| other.pair.key.cmp(&self.pair.key))
     }
@@ -247,7 +256,7 @@ impl PartialEq for First {
 
 impl Eq for First {}
 
-/// The pairs of several sorted sources in order.
+/// A k-way merge of sorted sources.
 pub struct Merge {
     common: usize,
     sources: Vec<Sorted>,
@@ -255,7 +264,11 @@ pub struct Merge {
 }
 
 impl Merge {
-    /// Of sources whose keys have their first `common` bytes in common.
+    /// Creates a merge of sources whose keys share their first `prefix_len` bytes.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a run cannot be read.
     pub fn new(mut sources: Vec<Sorted>, common: usize) -> Result<Merge> {
         let mut firsts = BinaryHeap::with_capacity(sources.len());
         for (source, sorted) in sources.iter_mut().enumerate() {
@@ -266,7 +279,7 @@ impl Merge {
         Ok(Merge { common, sources, firsts })
     }
 
-    /// Of all keys and values, if they are in memory.
+    /// Returns the total size of all keys and values, or `None` if any source is on disk.
     pub fn bytes(&self) -> Option<usize> {
         let bytes = |sorted: &Sorted| match sorted {
             Sorted::Here(chunk) => Some(chunk.data.len()),
@@ -275,7 +288,11 @@ impl Merge {
         self.sources.iter().map(bytes).sum()
     }
 
-    /// The next pair.
+    /// Returns the next pair in key order.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a run cannot be read.
     pub fn next(&mut self) -> Result<Option<KvPair>> {
         let Some(mut first) = self.firsts.peek_mut() else { return Ok(None) };
         match self.sources[first.source].next()? {

@@ -1,4 +1,5 @@
-//! Rows of a load that have a unique key in common: the first one has it, as if they had been written one after the other.
+//! Duplicate detection for bulk loads. The first row with a unique key wins, as if the rows had been inserted
+//! in order.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
@@ -11,22 +12,26 @@ use rutile_catalog::model::{IndexInfo, TableInfo};
 use rutile_catalog::table::{index, row};
 use rutile_error::{Error, Result};
 
-/// Rows that are named in warnings; the others are counted.
+/// Maximum number of duplicates reported in warnings. The rest are only counted.
 pub const NAMED_MAX: usize = 1024;
 
-/// A row that cannot stay, and the index that has its key already (`None`: the clustered primary key).
+/// A rejected row and the index that already contains its key (`None` for the clustered primary key).
 #[derive(Clone)]
 pub struct Twin {
     pub number: u64,
     index: Option<Arc<IndexInfo>>,
 }
 
-/// Sorted pairs, and what their keys have in common.
+/// Sorted pairs and the length of their common key prefix.
 type Source = (Vec<Sorted>, usize);
 
-/// The rows that cannot stay, in their order.
+/// Returns the rejected rows in row order.
+///
+/// # Errors
+///
+/// Fails if a sorted run cannot be read.
 pub fn find(spaces: Vec<(Option<Arc<IndexInfo>>, Source)>) -> Result<Vec<Twin>> {
-    // By row: the groups with a key in common that it is in, each with its index.
+    // For each row, the groups of equal keys that it belongs to, each with its index.
     let mut groups: BTreeMap<u64, Vec<(usize, usize)>> = BTreeMap::new();
     let (mut indexes, mut count) = (Vec::new(), 0);
     for (place, (index, (sorted, common))) in spaces.into_iter().enumerate() {
@@ -38,7 +43,7 @@ pub fn find(spaces: Vec<(Option<Arc<IndexInfo>>, Source)>) -> Result<Vec<Twin>> 
             let mut is_group = false;
             if let Some((key, first, grouped)) = before.take().filter(|(key, ..)| *key == pair.key) {
                 is_group = grouped;
-                // An array may have an element twice.
+                // An array in a multi-valued index may contain the same element twice.
                 if first != number {
                     if !grouped {
                         count += 1;
@@ -63,7 +68,12 @@ pub fn find(spaces: Vec<(Option<Arc<IndexInfo>>, Source)>) -> Result<Vec<Twin>> 
     Ok(twins)
 }
 
-/// What there is to say of rows that cannot stay, in their order. `rows`: all rows.
+/// Builds the duplicate entry errors for rejected rows, in row order. `rows` must contain all rows of the
+/// load.
+///
+/// # Errors
+///
+/// Fails if a row cannot be read or decoded.
 pub fn errors(
     twins: &[Twin],
     (rows, common): Source,

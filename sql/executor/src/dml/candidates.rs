@@ -1,9 +1,12 @@
-//! The rows that a statement changes: found, locked, and each taken once.
+//! Finds, locks and deduplicates the rows that a DML statement modifies.
 //!
-//! Every statement that changes rows goes the same way, chunk by chunk: find them (the plan's reader, which does not see what the
-//! statement itself has written), lock them ([`crate::operator::lock`]: if one has changed meanwhile, all runs again, so the whole condition
-//! is judged by the rows under the locks), take each row once, however often a join finds it; then build the new row, check it, and
-//! write row and entries ([`TableWriter`](crate::writer::TableWriter)).
+//! Every DML statement processes its rows chunk by chunk:
+//!
+//! 1. Read them with the plan's reader, which does not see the statement's own writes.
+//! 2. Lock them. If one has changed since it was read, the statement is retried, so the whole condition is
+//!    evaluated on locked rows.
+//! 3. Skip rows that a join has already produced.
+//! 4. Build and check the new row, and write it and its index entries with `TableWriter`.
 
 use std::collections::{HashSet, VecDeque};
 
@@ -22,26 +25,29 @@ use rutile_error::Result;
 use rutile_planner::plan::logical::{LockClause, LockWait};
 use rutile_planner::plan::{DmlTarget, PhysicalPlan};
 
-/// Rows that are changed together,
+/// Maximum number of rows in a chunk.
 pub const CHUNK_ROWS: usize = 1024;
-/// fewer if they take more than this.
+/// A chunk is cut short once its rows take this many bytes.
 const CHUNK_BYTES: usize = 16 << 20;
-/// What a set takes for a key besides its bytes.
+/// Estimated overhead per key in a hash set.
 const KEPT_KEY_BYTES: usize = 48;
 
-/// The rows of a plan in chunks.
+/// Reads the rows of a plan in chunks.
 pub struct Chunks {
     batches: RowStream,
     types: Vec<FieldType>,
     ctx: ExecContext,
-    /// Read, and not given yet.
+    /// Rows that were read but not returned yet.
     rows: VecDeque<Row>,
-    /// What the rows take, about.
+    /// Memory reserved for `rows`, approximately.
     held: Reservation,
     ended: bool,
 }
 
 impl Chunks {
+    /// # Errors
+    ///
+    /// Fails if the plan cannot be opened.
     pub fn open(plan: &PhysicalPlan, ctx: &ExecContext) -> Result<Chunks> {
         Ok(Chunks {
             batches: operator::open(plan, ctx)?,
@@ -53,7 +59,11 @@ impl Chunks {
         })
     }
 
-    /// The next rows; none at the end.
+    /// Returns the next chunk, which is empty at the end.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the plan fails, the statement is cancelled or the memory quota is exceeded.
     pub async fn next(&mut self) -> Result<Vec<Row>> {
         while self.rows.len() < CHUNK_ROWS && self.held.bytes() < CHUNK_BYTES && !self.ended {
             self.ctx.statement.check_cancelled()?;
@@ -73,7 +83,7 @@ impl Chunks {
         Ok(rows)
     }
 
-    /// Whether everything was given.
+    /// Returns whether all rows have been returned.
     pub fn is_over(&self) -> bool {
         self.ended && self.rows.is_empty()
     }
@@ -86,25 +96,28 @@ impl Chunks {
     }
 }
 
-/// A row of the reader, and whose rows in it are to be changed.
+/// A row of the reader, with the handles of the target rows to modify.
 pub struct Candidate {
     pub row: Row,
-    /// By target; `None` where an outer join found no row, or where the row was there before.
+    /// The handle for each target; `None` if an outer join found no match or the row was already returned.
     pub handles: Vec<Option<Handle>>,
 }
 
-/// The rows that UPDATE and DELETE change.
+/// The rows that UPDATE and DELETE modify.
 pub struct Candidates<'p> {
     chunks: Chunks,
     targets: &'p [DmlTarget],
-    /// By target: the keys of rows taken before. `None` where no row comes twice.
+    /// The row keys already returned, per target. `None` if the reader cannot repeat rows.
     taken: Option<Vec<HashSet<Vec<u8>>>>,
-    /// What the keys take, about.
+    /// Memory reserved for `seen`, approximately.
     taken_held: Reservation,
     locks: bool,
 }
 
 impl<'p> Candidates<'p> {
+    /// # Errors
+    ///
+    /// Fails if the reader cannot be opened.
     pub fn open(reader: &PhysicalPlan, targets: &'p [DmlTarget], ctx: &ExecContext) -> Result<Self> {
         Ok(Candidates {
             chunks: Chunks::open(reader, ctx)?,
@@ -115,7 +128,11 @@ impl<'p> Candidates<'p> {
         })
     }
 
-    /// The next rows, locked; `None` at the end.
+    /// Returns the next chunk of rows, locked, or `None` at the end.
+    ///
+    /// # Errors
+    ///
+    /// Fails if reading or locking fails, or with `RowsChanged` if a row changed before it was locked.
     pub async fn next(&mut self) -> Result<Option<Vec<Candidate>>> {
         let rows = self.chunks.next().await?;
         if rows.is_empty() {
@@ -147,13 +164,13 @@ impl<'p> Candidates<'p> {
         Ok(Some(candidates))
     }
 
-    /// Whether everything was given.
+    /// Returns whether all rows have been returned.
     pub fn is_over(&self) -> bool {
         self.chunks.is_over()
     }
 }
 
-/// The key of a target's row.
+/// Returns the row key of a target in a reader row.
 fn key<'r>(target: &DmlTarget, row: &'r [Datum]) -> Option<&'r [u8]> {
     match &row[target.first_column + target.table.columns.len()] {
         Datum::Bytes(key) => Some(key),

@@ -8,7 +8,11 @@ use rutile_catalog::table::{Handle, Row, constraint};
 use rutile_error::Result;
 use rutile_planner::plan::DeletePlan;
 
-/// Runs a DELETE; what it did is in the context's effects.
+/// Runs a DELETE and records the affected rows in the statement's effects.
+///
+/// # Errors
+///
+/// Fails if reading or locking the rows fails, or if a foreign key restricts the deletion.
 pub async fn execute(plan: &DeletePlan, ctx: &ExecContext) -> Result<()> {
     let eval = constraint::dml_context(&ctx.eval, plan.ignore);
     let mut candidates = Candidates::open(&plan.reader, &plan.targets, ctx)?;
@@ -50,7 +54,7 @@ async fn delete(
     }
     let txn = ctx.statement.txn.transaction_for(writer.table().id).await?;
     for (row, handle) in rows {
-        // It may have gone, or changed, with another one.
+        // A cascade from an earlier row may have deleted or changed this one.
         let row = match writer.refers_to_itself() {
             true => writer.row_of(handle, row).await?,
             false => Some(row.clone()),

@@ -1,4 +1,4 @@
-//! LOAD DATA [LOCAL] INFILE: a file's lines become rows.
+//! `LOAD DATA [LOCAL] INFILE`: inserts the lines of a text file as rows.
 
 use std::sync::Arc;
 
@@ -25,10 +25,15 @@ use rutile_planner::plan::{InsertPlan, InsertSource, InsertTarget};
 
 const READ_SIZE_BYTES: usize = 256 << 10;
 
-/// Runs LOAD DATA; what it did is in the context's effects.
+/// Runs LOAD DATA and records the outcome in the statement's effects.
 ///
-/// `target`: what is loaded; `defaults`: the table's expression defaults, bound. `set`: the values of the columns that SET names, over a
-/// row of the table and behind it the variables that the statement reads fields into.
+/// `defaults` are the table's bound expression defaults. `set` holds the values of the SET clause, as
+/// expressions over a table row followed by the user variables that receive fields.
+///
+/// # Errors
+///
+/// Fails if the file cannot be accessed or read, a field does not fit its column, or a row violates a
+/// constraint.
 pub async fn execute(
     load: &LoadData,
     target: InsertTarget,
@@ -37,7 +42,7 @@ pub async fn execute(
     ctx: &Arc<StatementContext>,
 ) -> Result<()> {
     let targets = targets_of(load, &target)?;
-    // A client that sends its file cannot be stopped half way: LOCAL goes on after an error, as with IGNORE.
+    // A client cannot be stopped while it sends its file, so LOCAL continues after errors, as with IGNORE.
     let ignore =
         load.on_conflict == LoadConflict::Ignore || (load.local && load.on_conflict == LoadConflict::Error);
     let plan = InsertPlan {
@@ -109,7 +114,8 @@ pub async fn execute(
     Ok(())
 }
 
-/// Without terminators and quotes a field is as long as its column.
+/// Determines how lines are split into fields. Without terminators and enclosure, each field has its column's
+/// display width.
 fn wanted(load: &LoadData, targets: &[Target], columns: &[ColumnInfo]) -> Result<Wanted> {
     if !load.format.fields_terminated.is_empty() || !load.format.enclosed.is_empty() {
         return Ok(Wanted::Fields(targets.len()));
@@ -121,7 +127,7 @@ fn wanted(load: &LoadData, targets: &[Target], columns: &[ColumnInfo]) -> Result
     Ok(Wanted::Widths(targets.iter().map(width).collect::<Result<_>>()?))
 }
 
-/// Where a field goes.
+/// The destination of a field.
 #[derive(Clone, Copy)]
 enum Target {
     /// The column at this offset.
@@ -139,7 +145,7 @@ impl Target {
     }
 }
 
-/// The variables that fields are read into, in the order of the fields.
+/// Returns the user variables that receive fields, in field order.
 pub fn variables_of(load: &LoadData) -> impl Iterator<Item = &str> {
     load.columns.iter().filter_map(|target| match target {
         LoadTarget::UserVar(name) => Some(name.as_str()),
@@ -161,7 +167,11 @@ fn targets_of(load: &LoadData, table: &InsertTarget) -> Result<Vec<Target>> {
     load.columns.iter().map(target).collect()
 }
 
-/// The type of fields: text in the file's character set.
+/// Returns the type of the fields: a string in the file's character set.
+///
+/// # Errors
+///
+/// Fails if the character set is unknown.
 pub fn text_type(load: &LoadData) -> Result<FieldType> {
     let collation = match &load.format.charset {
         None => Collation::DEFAULT,
@@ -171,14 +181,14 @@ pub fn text_type(load: &LoadData) -> Result<FieldType> {
     Ok(FieldType::varchar(u32::MAX, collation))
 }
 
-/// Makes rows of fields.
+/// Converts the fields of each line to a row.
 struct Loader<'a> {
     inserter: Inserter<'a>,
     eval: &'a EvalContext,
     ty: FieldType,
     targets: Vec<Target>,
     set: &'a [(usize, Expr)],
-    /// What the line's fields gave them.
+    /// The values of the user variables for the current line.
     variables: Vec<Datum>,
     number: usize,
 }
@@ -211,7 +221,7 @@ impl Loader<'_> {
         self.inserter.row_of_line(values).await
     }
 
-    /// What a column gets of its field, or where the line has none for it.
+    /// Converts a field to its column's value. `field` is `None` if the line is too short.
     fn column_value(&self, offset: usize, field: Option<Field>) -> Result<Datum> {
         let column = &self.inserter.table().columns[offset];
         match field {
@@ -237,7 +247,8 @@ impl Loader<'_> {
         }
     }
 
-    /// A column's value where there is none and NULL will not do. That is no member of an ENUM.
+    /// Returns the value of a column whose field is missing or an invalid NULL. For an ENUM it is the error
+    /// value 0.
     fn nothing(&self, column: &ColumnInfo) -> Result<Datum> {
         match column.ty.tp {
             MysqlType::Timestamp if column.ty.not_null => constraint::now(self.eval, &column.ty),
@@ -251,7 +262,7 @@ impl Loader<'_> {
         Slot { table: &table.name, column: &table.columns[offset], row: self.number }
     }
 
-    /// Appends the values of SET, each computed with those before it.
+    /// Appends the values of the SET clause; each sees those before it.
     fn assign(&mut self, values: &mut Vec<Datum>) -> Result<()> {
         let mut row = vec![Datum::Null; self.inserter.table().columns.len()];
         for (offset, value) in self.targets.iter().filter_map(Target::column).zip(values.iter()) {
@@ -296,7 +307,8 @@ impl Loader<'_> {
     }
 }
 
-/// What stands before the first byte that can begin no character; bytes of broken ones are `?`.
+/// Returns the text before the first byte that cannot start a character. Bytes of incomplete characters
+/// become `?`.
 fn valid_start(bytes: &[u8]) -> String {
     let mut text = String::new();
     for chunk in bytes.utf8_chunks() {
@@ -311,7 +323,7 @@ fn valid_start(bytes: &[u8]) -> String {
     text
 }
 
-/// The file, piece by piece.
+/// The input file, read in chunks.
 enum Source {
     Client(mpsc::Receiver<Bytes>),
     Server(tokio::fs::File),
@@ -335,7 +347,7 @@ impl Source {
         Ok(Source::Server(file))
     }
 
-    /// `None` at the end.
+    /// Returns the next chunk, or `None` at the end of the file.
     async fn next(&mut self) -> Result<Option<Bytes>> {
         match self {
             Source::Client(pieces) => Ok(pieces.recv().await),

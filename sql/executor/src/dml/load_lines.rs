@@ -1,7 +1,8 @@
-//! Lines and fields of a text file as LOAD DATA's FIELDS and LINES clauses describe them.
+//! Splits a text file into lines and fields according to the FIELDS and LINES clauses of LOAD DATA.
 //!
-//! What is read of a line are the fields that are wanted, by their terminators and quotes; the rest is skipped up to the next terminator of
-//! lines, whatever quotes it may stand in. So does MySQL, and files rely on it.
+//! Only the needed fields of a line are parsed, honoring terminators and quotes. The rest is skipped up to
+//! the next line terminator, even if that is inside quotes. MySQL does the same, and existing files rely on
+//! it.
 
 use rutile_expr::Charset;
 
@@ -12,58 +13,58 @@ use rutile_parser::ast::LoadFormat;
 pub enum Field {
     /// `\N`, or the bare word NULL where fields are enclosed.
     Null,
-    /// Its bytes, unescaped.
+    /// The field's unescaped bytes.
     Value(Vec<u8>),
 }
 
 /// A line of the file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Line {
-    /// At most as many as are wanted.
+    /// The fields, up to the number requested.
     pub fields: Vec<Field>,
-    /// There was more in it.
+    /// Whether the line had extra data, which was discarded.
     pub cut: bool,
 }
 
-/// What a line is to give.
+/// The fields to read from each line.
 pub enum Wanted {
-    /// So many fields, which terminators tell apart.
+    /// This number of fields, separated by terminators.
     Fields(usize),
-    /// Fields of so many bytes.
+    /// Fixed-size fields with these widths in bytes.
     Widths(Vec<usize>),
 }
 
-/// Cuts a stream of bytes into lines of fields.
+/// Splits a stream of bytes into lines of fields.
 pub struct LineReader<'a> {
     format: &'a LoadFormat,
     wanted: Wanted,
-    /// The file's, if a byte of its characters may look like a terminator.
+    /// The file's character set, if a byte of a multi-byte character can look like a terminator.
     charset: Option<Charset>,
     lines_terminated: &'a [u8],
-    /// Bytes that are what they are wherever they stand in a field.
+    /// The bytes that never have a special meaning inside a field.
     plain: [bool; 256],
     buffer: Vec<u8>,
-    /// Where the next line begins in the buffer.
+    /// Offset of the next line in the buffer.
     at: usize,
-    /// A line that did not end in the buffer is not looked at again before the buffer is so long.
+    /// The buffer length at which an incomplete line is parsed again.
     retry_bytes: usize,
 }
 
-/// A field or line that goes on beyond the buffer.
+/// The field or line continues beyond the buffer.
 struct Incomplete;
 
 type Step<T> = Result<T, Incomplete>;
 
-/// A place in the buffer, moving forwards.
+/// A position in the buffer that only moves forwards.
 struct Cursor<'a> {
     bytes: &'a [u8],
     at: usize,
-    /// The file ends where the bytes end.
+    /// Whether `bytes` extends to the end of the file.
     at_end: bool,
 }
 
 impl Cursor<'_> {
-    /// The next byte; `None` at the end of the file.
+    /// Returns the next byte, or `None` at the end of the file.
     fn next(&mut self) -> Step<Option<u8>> {
         match self.bytes.get(self.at) {
             Some(byte) => {
@@ -75,7 +76,7 @@ impl Cursor<'_> {
         }
     }
 
-    /// Takes `text` if it comes next.
+    /// Consumes `text` if it comes next.
     fn eat(&mut self, text: &[u8]) -> Step<bool> {
         let rest = &self.bytes[self.at..];
         let begins = rest.first().is_none_or(|byte| Some(byte) == text.first());
@@ -92,7 +93,7 @@ impl Cursor<'_> {
         }
     }
 
-    /// Whether this byte comes next, which stays.
+    /// Returns whether `byte` comes next, without consuming it.
     fn sees(&self, byte: u8) -> Step<bool> {
         match self.bytes.get(self.at) {
             Some(next) => Ok(*next == byte),
@@ -103,9 +104,9 @@ impl Cursor<'_> {
 }
 
 impl<'a> LineReader<'a> {
-    /// A reader of this format.
+    /// Creates a reader for this format.
     pub fn new(format: &'a LoadFormat, wanted: Wanted, charset: Charset) -> Self {
-        // Where lines end as fields do, they end with the last field that is wanted.
+        // If both terminators are equal, a line ends with the last requested field.
         let same = format.lines_terminated == format.fields_terminated;
         let hides_ascii = charset.char_bytes_max() > 1 && charset.char_bytes_min() == 1 && !charset.is_utf8();
         let charset = hides_ascii.then_some(charset);
@@ -134,12 +135,12 @@ impl<'a> LineReader<'a> {
         self.buffer.extend_from_slice(bytes);
     }
 
-    /// The next line; `None` if more of the file is needed, or at its end.
+    /// Returns the next line, or `None` if more input is needed or the file has ended.
     pub fn next_line(&mut self, at_end: bool) -> Option<Line> {
         self.step(at_end, |reader, cursor| reader.line(cursor))
     }
 
-    /// Leaves a line out, if there is one.
+    /// Skips a line and returns whether there was one.
     pub fn skip_line(&mut self, at_end: bool) -> bool {
         let skip = |reader: &Self, cursor: &mut Cursor<'_>| match reader.lines_terminated.is_empty() {
             true => Ok(reader.line(cursor)?.is_some()),
@@ -189,7 +190,8 @@ impl<'a> LineReader<'a> {
         Ok(Some(Line { fields, cut }))
     }
 
-    /// Goes behind the next terminator of lines. Answers whether anything stood before it, `None` if there is none.
+    /// Skips past the next line terminator. Returns whether any data preceded it, or `None` if there is no
+    /// terminator.
     fn rest_of_line(&self, cursor: &mut Cursor<'_>) -> Step<Option<bool>> {
         let mut cut = false;
         while !cursor.eat(self.lines_terminated)? {
@@ -209,7 +211,7 @@ impl<'a> LineReader<'a> {
         self.format.escaped.first().copied()
     }
 
-    /// How many more bytes belong to `byte`, which was read last.
+    /// Returns the number of remaining bytes in the character that starts with `byte`, the last byte read.
     fn char_rest(&self, byte: u8, cursor: &Cursor<'_>) -> Step<usize> {
         let Some(charset) = self.charset.filter(|_| !byte.is_ascii()) else { return Ok(0) };
         match cursor.bytes.get(cursor.at) {
@@ -218,7 +220,8 @@ impl<'a> LineReader<'a> {
         }
     }
 
-    /// Fields between terminators: the fields, that nothing more is known to follow, and whether the line has ended.
+    /// Reads terminator-separated fields. Returns the fields, whether extra data was seen (always false), and
+    /// whether the line has ended.
     fn separated(&self, count: usize, cursor: &mut Cursor<'_>) -> Step<(Vec<Field>, bool, bool)> {
         let mut fields = Vec::with_capacity(count);
         let mut ended = false;
@@ -233,7 +236,7 @@ impl<'a> LineReader<'a> {
         Ok((fields, false, ended))
     }
 
-    /// A field, and whether it was the line's last.
+    /// Reads one field. Also returns whether it ended the line.
     fn field(&self, cursor: &mut Cursor<'_>) -> Step<(Field, bool)> {
         let quote = self.format.enclosed.first().copied();
         let escape = self.escape();
@@ -264,13 +267,13 @@ impl<'a> LineReader<'a> {
                 }
             }
             let Some(byte) = cursor.next()? else {
-                // The closing character is missing: the opening one was none.
+                // There is no closing quote, so the opening one is part of the value.
                 if quoted {
                     value.splice(..0, quote);
                 }
                 return Ok((finish(value, false, has_null), true));
             };
-            // A quote that escapes itself escapes nothing else.
+            // If the escape character is also the quote, it escapes only itself.
             if Some(byte) == escape && (escape != quote || cursor.sees(byte)?) {
                 match cursor.next()? {
                     None => value.push(byte),
@@ -305,7 +308,8 @@ impl<'a> LineReader<'a> {
         Ok(())
     }
 
-    /// Fields of fixed size, of which a line may have fewer: the fields, whether there was more, and whether the line has ended.
+    /// Reads fixed-size fields; a short line has fewer. Returns the fields, whether there was extra data, and
+    /// whether the line has ended.
     fn fixed(&self, widths: &[usize], cursor: &mut Cursor<'_>) -> Step<(Vec<Field>, bool, bool)> {
         let total: usize = widths.iter().sum();
         let mut row = Vec::with_capacity(total);
@@ -358,7 +362,7 @@ mod tests {
         Field::Value(text.as_bytes().to_vec())
     }
 
-    /// All lines, whatever the pieces in which the file comes.
+    /// Parses all lines, checking that the result does not depend on the chunk size.
     fn lines(format: &LoadFormat, text: &[u8]) -> Vec<Vec<Field>> {
         cut_lines(format, 9, text).into_iter().map(|line| line.fields).collect()
     }

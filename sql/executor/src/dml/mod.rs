@@ -1,4 +1,4 @@
-//! What INSERT, UPDATE, DELETE and LOAD DATA share: values out of expressions, and what becomes of them.
+//! Code shared by INSERT, UPDATE, DELETE and LOAD DATA: evaluating, converting and checking column values.
 
 pub mod candidates;
 pub mod delete;
@@ -19,7 +19,11 @@ use rutile_planner::context::StatementContext;
 use rutile_planner::plan::DmlTarget;
 use rutile_planner::plan::dml::RowCheck;
 
-/// The value of an expression over one row.
+/// Evaluates an expression over one row.
+///
+/// # Errors
+///
+/// Returns the expression's evaluation error.
 pub fn value_of(eval: &EvalContext, expr: &Expr, row: &[Datum]) -> Result<Datum> {
     if let Expr::Literal { value, .. } = expr {
         return Ok(value.clone());
@@ -28,12 +32,17 @@ pub fn value_of(eval: &EvalContext, expr: &Expr, row: &[Datum]) -> Result<Datum>
     Ok(value.get(expr.field_type(), 0))
 }
 
-/// A target's part of a reader's row.
+/// Returns a target's columns within a reader row.
 pub fn target_row<'r>(target: &DmlTarget, row: &'r [Datum]) -> &'r [Datum] {
     &row[target.first_column..target.first_column + target.table.columns.len()]
 }
 
-/// Computes what a changed row has of itself: `ON UPDATE CURRENT_TIMESTAMP` columns, unless assigned, and generated ones.
+/// Fills in the automatic columns of an updated row: unassigned `ON UPDATE CURRENT_TIMESTAMP` columns and
+/// generated columns.
+///
+/// # Errors
+///
+/// Fails if a generated column cannot be evaluated or its value does not fit the column.
 pub fn complete(
     ctx: &StatementContext,
     eval: &EvalContext,
@@ -50,7 +59,11 @@ pub fn complete(
     constraint::generate(eval, table, ctx.generated_of(table.id), row, at)
 }
 
-/// Converts an assigned value for its column of an existing row.
+/// Converts a value that is assigned to a column of an existing row.
+///
+/// # Errors
+///
+/// Fails in strict mode if the value does not fit the column or is NULL for a NOT NULL column.
 pub fn assigned(
     eval: &EvalContext,
     value: Datum,
@@ -62,7 +75,12 @@ pub fn assigned(
     constraint::check_null(eval, value, slot, false, ignore)
 }
 
-/// Whether a row meets the conditions of a view WITH CHECK OPTION: an error if not, or a warning under IGNORE.
+/// Returns whether a row satisfies a view's WITH CHECK OPTION conditions. Under IGNORE, a violation raises a
+/// warning and returns false.
+///
+/// # Errors
+///
+/// Fails with `CheckOptionFailed` on a violation without IGNORE, or if a condition cannot be evaluated.
 pub async fn meets(
     ctx: &ExecContext,
     eval: &EvalContext,
@@ -96,8 +114,8 @@ pub async fn meets(
     Ok(true)
 }
 
-/// Whether foreign keys may have changed rows of a table since a statement read them: it changes other tables, whose rows they follow,
-/// or they refer to each other.
+/// Returns whether foreign key cascades may have changed a table's rows since the statement read them: the
+/// statement has several targets, or the table references itself.
 pub fn may_have_followed(targets: usize, table: &TableInfo, ctx: &ExecContext) -> bool {
     let follows = |key: &ForeignKeyInfo| {
         let parent = ctx.statement.schema.permanent(&key.parent_database, &key.parent);
@@ -106,7 +124,11 @@ pub fn may_have_followed(targets: usize, table: &TableInfo, ctx: &ExecContext) -
     ctx.statement.settings.foreign_key_checks && table.foreign_keys.iter().any(follows)
 }
 
-/// A statement under IGNORE goes on after a row that violates a key, with a warning.
+/// Implements IGNORE: turns a constraint violation into a warning. Returns whether `result` was a success.
+///
+/// # Errors
+///
+/// Returns any error other than a duplicate key, CHECK, foreign key or partition violation.
 pub fn ignore_violation(eval: &EvalContext, result: Result<()>) -> Result<bool> {
     match result {
         Ok(()) => Ok(true),

@@ -16,14 +16,18 @@ use rutile_error::{Error, Result};
 use rutile_planner::context::StatementContext;
 use rutile_planner::plan::{InsertValue, UpdatePlan};
 
-/// Runs an UPDATE; what it did is in the context's effects.
+/// Runs an UPDATE and records the outcome in the statement's effects.
+///
+/// # Errors
+///
+/// Fails if reading or locking the rows fails, a value does not fit its column, or a constraint is violated.
 pub async fn execute(plan: &UpdatePlan, ctx: &ExecContext) -> Result<()> {
     let eval = constraint::dml_context(&ctx.eval, plan.ignore);
     let mut candidates = Candidates::open(&plan.reader, &plan.targets, ctx)?;
     let (mut matched, mut done, mut number) = (0, 0, 0);
     while let Some(chunk) = candidates.next().await? {
         let mut changes: Vec<Vec<RowChange>> = plan.targets.iter().map(|_| Vec::new()).collect();
-        // Rows that trade keys with each other cannot wait for the commit.
+        // Uniqueness checks can be deferred to commit only for a single row, as several rows may swap keys.
         let alone = number == 0 && chunk.len() == 1 && candidates.is_over();
         for Candidate { row, handles } in chunk {
             number += 1;
@@ -38,7 +42,7 @@ pub async fn execute(plan: &UpdatePlan, ctx: &ExecContext) -> Result<()> {
                 let at = RowAt::changed(number, plan.ignore);
                 let change = change_of(plan, &ctx.statement, &eval, t, (&row, &changed), handle, at)?;
                 if let Some(change) = &change {
-                    // With what the row computes of itself.
+                    // Include the generated and auto-updated columns.
                     let first = plan.targets[t].first_column;
                     changed[first..first + change.new.len()].clone_from_slice(&change.new);
                     if !meets_views(plan, ctx, &eval, t, &changed).await? {
@@ -69,7 +73,7 @@ fn assign(plan: &UpdatePlan, eval: &EvalContext, row: &mut Row, number: usize) -
         let target = &plan.targets[assignment.target];
         let column = &target.table.columns[assignment.column];
         if column.generated.is_some() {
-            // `= DEFAULT`: it is computed when the others are known.
+            // `= DEFAULT`: the column is computed after all assignments.
             continue;
         }
         let slot = Slot { table: &target.table.name, column, row: number };
@@ -84,7 +88,7 @@ fn assign(plan: &UpdatePlan, eval: &EvalContext, row: &mut Row, number: usize) -
     Ok(())
 }
 
-/// Whether a target's changed row may be written through the view it was found by.
+/// Returns whether a target's updated row satisfies the check options of its views.
 async fn meets_views(
     plan: &UpdatePlan,
     ctx: &ExecContext,
@@ -100,7 +104,7 @@ async fn meets_views(
     Ok(true)
 }
 
-/// `None` if the row stays as it is.
+/// Builds the change for one target row, or returns `None` if the row is unchanged.
 fn change_of(
     plan: &UpdatePlan,
     ctx: &StatementContext,
@@ -127,7 +131,8 @@ fn change_of(
     Ok(Some(RowChange { old: old.to_vec(), old_handle, new, new_handle }))
 }
 
-/// The row may just have been changed under another name of its table: the change is made to what it is now.
+/// Reapplies a change to the row's current value, which another alias of the table or a cascade may just have
+/// changed.
 async fn rebase(
     plan: &UpdatePlan,
     ctx: &StatementContext,
@@ -150,7 +155,7 @@ async fn rebase(
     Ok(())
 }
 
-/// Writes the changes of one table; answers how many were made.
+/// Writes the changes of one target and returns how many rows were changed.
 async fn apply(
     plan: &UpdatePlan,
     ctx: &ExecContext,

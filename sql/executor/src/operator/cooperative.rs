@@ -1,4 +1,5 @@
-//! Operators take turns with everything else on their thread, and stop when the statement is to stop.
+//! Cooperative yielding: operators periodically yield to other tasks on their thread, and check for
+//! cancellation.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,14 +10,14 @@ use futures::StreamExt;
 
 use super::{ExecContext, RowStream};
 
-/// How long a statement computes before others on its thread have their turn.
+/// Time that a statement may compute before it yields.
 const TURN: Duration = Duration::from_millis(5);
 
-/// When a statement's turn began.
+/// Tracks a statement's current time slice.
 #[derive(Debug)]
 pub struct Turn {
     statement: Instant,
-    /// Microseconds after `statement`, and one; 0 is not yet.
+    /// Start of the slice in microseconds since `statement_start`, plus one; 0 if no slice has begun.
     begun: AtomicU64,
 }
 
@@ -27,7 +28,7 @@ impl Default for Turn {
 }
 
 impl Turn {
-    /// Whether it is time for others; the next call begins a new turn.
+    /// Returns whether the slice is used up. The next call then starts a new one.
     fn is_over(&self) -> bool {
         let now = self.statement.elapsed().as_micros() as u64 + 1;
         let begun = self.begun.load(Ordering::Relaxed);
@@ -39,7 +40,7 @@ impl Turn {
     }
 }
 
-/// The same rows. Between any two batches of any operator the statement can be stopped, and others on its thread run.
+/// Wraps a stream so that it can yield and be cancelled between any two batches.
 pub(crate) fn by_turns(mut rows: RowStream, ctx: &ExecContext) -> RowStream {
     let statement = Arc::clone(&ctx.statement);
     let turn = Arc::clone(&ctx.turn);
@@ -48,7 +49,8 @@ pub(crate) fn by_turns(mut rows: RowStream, ctx: &ExecContext) -> RowStream {
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
-        // Asked before: what was interrupted in its last batch has ended by itself (`SELECT SLEEP(9)` answers 1).
+        // Check before polling: a statement that was interrupted in its last batch ends normally (`SELECT
+        // SLEEP(9)` returns 1).
         let stopped = statement.check_cancelled();
         let next = rows.poll_next_unpin(cx);
         match stopped {
@@ -69,7 +71,7 @@ mod tests {
         assert!(!turn.is_over());
         std::thread::sleep(TURN * 2);
         assert!(turn.is_over());
-        // However long others took.
+        // Time spent in other tasks does not count.
         std::thread::sleep(TURN * 2);
         assert!(!turn.is_over());
     }

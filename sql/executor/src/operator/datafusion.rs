@@ -1,4 +1,4 @@
-//! Running one of DataFusion's operators over streams of ours.
+//! Adapters for running DataFusion operators over the executor's streams.
 
 use std::sync::Arc;
 
@@ -14,13 +14,21 @@ pub use rutile_expr::operator::{BATCH_ROWS_MAX, sort_context, task_context};
 use super::RowStream;
 use rutile_error::{Error, Result};
 
-/// Runs an operator whose inputs were made by [`input`].
+/// Runs an operator whose inputs were created by [`input`].
+///
+/// # Errors
+///
+/// Fails if DataFusion cannot start the operator.
 pub fn run(operator: Arc<dyn ExecutionPlan>, task: Arc<TaskContext>) -> Result<RowStream> {
     let stream = rutile_expr::operator::execute(operator, &task)?;
     Ok(stream.map(|batch| batch.map_err(Error::from)).boxed())
 }
 
-/// The first rows in an order; see [`rutile_expr::operator::first_rows`].
+/// Sorts `rows` and returns the first `fetch` of them, or all if `fetch` is `None`.
+///
+/// # Errors
+///
+/// Fails if the sort operator cannot be built.
 pub fn first_rows(
     rows: RowStream,
     schema: SchemaRef,
@@ -32,12 +40,12 @@ pub fn first_rows(
     Ok(sorted.map(|batch| batch.map_err(Error::from)).boxed())
 }
 
-/// A stream as an operator's input. It can be read once.
+/// Wraps a stream as an operator input, which can be executed only once.
 pub fn input(stream: RowStream, schema: SchemaRef) -> Arc<dyn ExecutionPlan> {
     rutile_expr::operator::input(batches(stream), schema)
 }
 
-/// The same rows with DataFusion's errors.
+/// Converts a stream's errors to DataFusion errors.
 pub fn batches(rows: RowStream) -> Batches {
     rows.map(|batch| batch.map_err(DataFusionError::from)).boxed()
 }

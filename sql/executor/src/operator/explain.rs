@@ -1,4 +1,4 @@
-//! EXPLAIN and EXPLAIN ANALYZE: the plan as a tree, and what each node did.
+//! Executes EXPLAIN and EXPLAIN ANALYZE, and collects the runtime statistics of plan nodes.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -18,50 +18,51 @@ use rutile_planner::plan::explain::Measured;
 use rutile_planner::plan::physical::TableAccess;
 use rutile_planner::plan::{ExplainPlan, PhysicalPlan, Plan, PlanBody};
 
-/// What the nodes of one execution did, by the node's address in the plan.
+/// The runtime statistics of one execution, keyed by plan node address.
 #[derive(Debug, Default)]
 pub struct Profile {
     nodes: Mutex<HashMap<usize, Measure>>,
-    /// Copies of nodes that were made to run them, and what they are copies of.
+    /// Maps the nodes that were cloned for execution to their originals.
     copies: Mutex<HashMap<usize, usize>>,
 }
 
-/// One node's rows, batches and time; the time includes its inputs'.
+/// The row count, batch count and time of one node. The time includes that of its inputs.
 #[derive(Debug, Default, Clone, Copy)]
 pub struct Measure {
     pub rows: usize,
     pub batches: usize,
-    /// How often it ran.
+    /// Number of times the node was executed.
     pub loops: usize,
-    /// Until the first batch of each run.
+    /// Time until the first batch, summed over all executions.
     pub first: Duration,
     pub time: Duration,
-    /// Of a node whose input ran in the stores.
+    /// Coprocessor statistics, if the node's input ran in the stores.
     pub stores: Option<StoreWork>,
 }
 
-/// What the stores did for a node.
+/// Coprocessor statistics of one node.
 #[derive(Debug, Default, Clone, Copy)]
 pub struct StoreWork {
     pub regions: u64,
     pub requests: u64,
     pub retries: u64,
     pub scanned_keys: u64,
-    /// Of them, those whose columns were decoded already.
+    /// Number of scanned keys that were served from the column cache.
     pub kept_keys: u64,
-    /// Of these, those that came from files, and those of blocks in which no row could pass.
+    /// Number of those keys that were read from files. `skipped_keys` counts those in blocks in which no row
+    /// could match.
     pub filed_keys: u64,
     pub skipped_keys: u64,
-    /// Requests whose earlier answers still held.
+    /// Number of requests served from the coprocessor cache.
     pub kept_answers: u64,
     pub returned_rows: u64,
-    /// Bytes of answers.
+    /// Total size of the responses.
     pub bytes: u64,
-    /// Added up over all pages.
+    /// Time spent in the stores, summed over all pages.
     pub store_time_ns: u64,
 }
 
-/// The nodes of a part of a plan, by which what its copies do is added up.
+/// The node addresses of a subplan, to which the statistics of its clones are attributed.
 #[derive(Debug, Clone)]
 pub(crate) struct Originals(Vec<usize>);
 
@@ -72,7 +73,7 @@ impl Originals {
         Originals(nodes)
     }
 
-    /// The uppermost node alone.
+    /// Returns only the root node of `plan`.
     pub(crate) fn root(plan: &PhysicalPlan) -> Self {
         Originals(vec![std::ptr::from_ref(plan) as usize])
     }
@@ -86,7 +87,7 @@ fn preorder(plan: &PhysicalPlan, visit: &mut dyn FnMut(&PhysicalPlan)) {
 }
 
 impl Profile {
-    /// What `copy` does from now on is done by the nodes it was copied from.
+    /// Attributes the future statistics of `copy` to the nodes it was cloned from.
     pub(crate) fn add_copy(&self, originals: &Originals, copy: &PhysicalPlan) {
         let mut copies = self.copies.lock();
         let mut nodes = originals.0.iter();
@@ -97,13 +98,13 @@ impl Profile {
         });
     }
 
-    /// What a node is known by.
+    /// Returns the key under which a node's statistics are recorded.
     pub(crate) fn key(&self, plan: &PhysicalPlan) -> usize {
         let address = std::ptr::from_ref(plan) as usize;
         self.copies.lock().get(&address).copied().unwrap_or(address)
     }
 
-    /// Adds to what the stores did for a node.
+    /// Updates a node's coprocessor statistics.
     pub fn add_store_work(&self, node: usize, add: impl FnOnce(&mut StoreWork)) {
         let mut nodes = self.nodes.lock();
         add(nodes.entry(node).or_default().stores.get_or_insert_default());
@@ -131,7 +132,7 @@ impl Measure {
     }
 }
 
-/// Counts what a node's stream gives.
+/// Wraps a node's stream to record its runtime statistics.
 pub(crate) fn measured(stream: RowStream, plan: &PhysicalPlan, profile: Arc<Profile>) -> RowStream {
     let node = profile.key(plan);
     profile.nodes.lock().entry(node).or_default().loops += 1;
@@ -156,7 +157,7 @@ pub(crate) fn measured(stream: RowStream, plan: &PhysicalPlan, profile: Arc<Prof
     .boxed()
 }
 
-/// Answers an EXPLAIN.
+/// Executes an EXPLAIN statement.
 pub(crate) async fn run(explain: &ExplainPlan, ctx: ExecContext) -> Result<Output> {
     let (mut profile, eval) = (None, Arc::clone(&ctx.eval));
     if explain.analyze {
@@ -191,7 +192,7 @@ pub(crate) async fn run(explain: &ExplainPlan, ctx: ExecContext) -> Result<Outpu
     Ok(Output::Rows { schema, rows: Rows::Batches(vec![batch]) })
 }
 
-/// Runs a query for its measurements.
+/// Runs a query, discarding its rows, and returns its runtime statistics.
 async fn analyze(plan: &Plan, ctx: ExecContext) -> Result<Arc<Profile>> {
     let profile = Arc::new(Profile::default());
     let ctx = ExecContext { profile: Some(Arc::clone(&profile)), ..ctx };

@@ -1,4 +1,4 @@
-//! Conditions and computed columns over a batch.
+//! Filters and projections over record batches.
 
 use arrow::array::ArrayRef;
 use arrow::datatypes::SchemaRef;
@@ -9,12 +9,21 @@ use rutile_expr::{EvalContext, Expr, Input};
 use super::datafusion::BATCH_ROWS_MAX;
 use rutile_error::{Error, Result};
 
-/// The rows for which all conditions are true. Each condition sees only what those before it let pass.
+/// Returns the rows for which all predicates are true. Each predicate is evaluated only on the rows that
+/// passed the previous ones.
+///
+/// # Errors
+///
+/// Returns a predicate's evaluation error.
 pub fn filter(batch: RecordBatch, predicates: &[Expr], eval: &EvalContext) -> Result<RecordBatch> {
     Ok(rutile_expr::batch::filter(batch, predicates, eval)?)
 }
 
-/// A batch of computed columns.
+/// Evaluates `exprs` over a batch.
+///
+/// # Errors
+///
+/// Returns an expression's evaluation error.
 pub fn project(
     input: &RecordBatch,
     exprs: &[Expr],
@@ -24,7 +33,8 @@ pub fn project(
     Ok(rutile_expr::batch::project(input, exprs, schema, eval)?)
 }
 
-/// What `compute` makes of a batch: of all of it, or of parts that are halved until the statement's memory holds what comes out.
+/// Applies `compute` to a batch. If the result exceeds the memory quota, the batch is processed in slices,
+/// halved until they fit.
 pub fn in_parts(
     batch: Result<RecordBatch>,
     compute: impl Fn(&RecordBatch) -> Result<RecordBatch>,
@@ -57,7 +67,7 @@ pub fn in_parts(
     })
 }
 
-/// Whether an expression assigns a user variable.
+/// Returns whether an expression assigns a user variable.
 pub fn assigns(expr: &Expr) -> bool {
     let mut found = false;
     expr.visit(&mut |part| {
@@ -67,7 +77,11 @@ pub fn assigns(expr: &Expr) -> bool {
     found
 }
 
-/// As [`project`], one row after the other: what a row assigns to a variable is read by the next.
+/// Like [`project`], but row by row, so that each row sees the variables assigned by the previous one.
+///
+/// # Errors
+///
+/// Returns an expression's evaluation error.
 pub fn project_by_row(
     input: &RecordBatch,
     exprs: &[Expr],
@@ -86,7 +100,11 @@ pub fn project_by_row(
     batch(schema, columns.into_iter().map(|mut column| column.finish()).collect(), rows)
 }
 
-/// A batch that may have no columns and yet has rows.
+/// Builds a batch with an explicit row count, so that it may have rows but no columns.
+///
+/// # Errors
+///
+/// Fails if the arrays do not match the schema or the row count.
 pub fn batch(schema: &SchemaRef, arrays: Vec<ArrayRef>, rows: usize) -> Result<RecordBatch> {
     Ok(rutile_expr::array::of_arrays(schema, arrays, rows)?)
 }

@@ -1,4 +1,4 @@
-//! JSON_TABLE: the rows of a document behind a copy of the row that has it.
+//! The JSON_TABLE operator: appends the rows of a JSON document to copies of the input row that holds it.
 
 use std::sync::Arc;
 
@@ -19,13 +19,13 @@ use rutile_error::Result;
 use rutile_planner::plan::SchemaRef;
 use rutile_planner::plan::physical::JsonTable;
 
-/// Between two looks whether the statement is to end.
+/// Number of rows between checks for cancellation.
 const ROWS_PER_LOOK: usize = 1024;
 
 pub(crate) fn open(table: &JsonTable, schema: &SchemaRef, ctx: &ExecContext) -> Result<RowStream> {
     let input = operator::open(&table.input, ctx)?;
     let (table, schema) = (Arc::new(table.clone()), Arc::clone(schema));
-    // Values that do not fit are the columns' matter, not the statement's.
+    // Conversion errors are handled by each column's ON ERROR clause, not by the statement's SQL mode.
     let strict = Arc::new(EvalContext { on_bad_value: OnBadValue::Fail, ..ctx.eval.for_folding() });
     let eval = Arc::clone(&ctx.eval);
     let rows = input.flat_map(move |batch| {
@@ -52,7 +52,7 @@ pub(crate) fn open(table: &JsonTable, schema: &SchemaRef, ctx: &ExecContext) -> 
     Ok(rows.boxed())
 }
 
-/// An input batch of which a part has been answered.
+/// An input batch that is partially processed.
 struct Parts {
     table: Arc<JsonTable>,
     schema: SchemaRef,
@@ -63,7 +63,7 @@ struct Parts {
 }
 
 impl Parts {
-    /// The rows of the next documents: about a batch, or those of one document.
+    /// Returns the rows of the next documents: about one batch, but always whole documents.
     fn next(&mut self) -> Result<Option<RecordBatch>> {
         if self.next >= self.batch.num_rows() {
             return Ok(None);

@@ -1,4 +1,4 @@
-//! LIMIT.
+//! The LIMIT operator.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use rutile_error::{Error, Result};
 use rutile_planner::context::StatementContext;
 use rutile_planner::plan::logical::LimitClause;
 
-/// How many rows to skip, then how many to pass.
+/// The number of rows to skip and the number to return.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Bounds {
     pub skip: usize,
@@ -20,13 +20,17 @@ pub struct Bounds {
 }
 
 impl Bounds {
-    /// How many rows the input has to give.
+    /// Returns the number of rows that the input must produce.
     pub fn fetch(self) -> usize {
         self.skip.saturating_add(self.count)
     }
 }
 
-/// A clause's numbers in this execution.
+/// Evaluates a LIMIT clause for this execution.
+///
+/// # Errors
+///
+/// Fails with `WrongArguments` if the offset or count is not a non-negative integer.
 pub fn bounds(limit: &LimitClause, eval: &EvalContext) -> Result<Bounds> {
     let number = |expr: &Option<Expr>, default: usize| match expr {
         None => Ok(default),
@@ -45,7 +49,7 @@ fn rows(value: &Datum) -> Result<usize> {
     Ok(usize::try_from(number).unwrap_or(usize::MAX))
 }
 
-/// The rows within the bounds; the input is dropped once there are enough.
+/// Returns the rows within `bounds`, and drops the input once there are enough.
 pub fn limited(input: RowStream, bounds: Bounds) -> RowStream {
     let state = (input, bounds.skip, bounds.count);
     futures::stream::try_unfold(state, |(mut input, mut skip, mut left)| async move {
@@ -68,7 +72,7 @@ pub fn limited(input: RowStream, bounds: Bounds) -> RowStream {
     .boxed()
 }
 
-/// The rows within the bounds, after which the others are counted, too: SQL_CALC_FOUND_ROWS.
+/// Returns the rows within `bounds`, then counts the remaining rows for SQL_CALC_FOUND_ROWS.
 pub fn counted(input: RowStream, bounds: Bounds, statement: Arc<StatementContext>) -> RowStream {
     let state = (input, bounds.skip, bounds.count, 0);
     futures::stream::try_unfold(state, move |(mut input, mut skip, mut left, mut found)| {

@@ -1,8 +1,9 @@
-//! Locking the rows that were found.
+//! Row locking for locking reads and DML.
 //!
-//! Rows are read at one timestamp and locked afterwards. What somebody has committed in between may not belong to the statement any
-//! more, and other rows may belong to it now. Then the statement runs again at a fresh timestamp ([`Error::RowsChanged`]) and keeps
-//! the locks it has: what it shows or changes in the end is judged by the rows as they are under its locks.
+//! Rows are read at one timestamp and locked afterwards. If another transaction commits in between, a row may
+//! no longer match the statement, and other rows may match now. The statement is then retried at a new
+//! timestamp (`Error::RowsChanged`) and keeps the locks it holds, so its final result is based on the rows as
+//! they are under its locks.
 
 use arrow::array::{Array, BinaryArray, BooleanArray};
 use arrow::record_batch::RecordBatch;
@@ -18,10 +19,11 @@ use rutile_error::{Error, Result};
 use rutile_planner::plan::logical::{LockClause, LockWait, LockedTable};
 use rutile_planner::plan::physical::Lock;
 
-/// Rows that are locked together.
+/// Number of rows that are locked in one batch.
 const ROWS_TOGETHER: usize = 1024;
 
-/// Whether rows are locked at all: a lone optimistic statement checks its writes when it commits.
+/// Returns whether the statement locks rows. An optimistic autocommit statement does not; it checks its
+/// writes at commit.
 pub fn takes_locks(ctx: &ExecContext) -> bool {
     ctx.statement.txn.is_pessimistic() || ctx.statement.txn.is_explicit()
 }
@@ -35,7 +37,12 @@ fn options(clause: LockClause, ctx: &ExecContext) -> LockOptions {
     LockOptions { wait, shared: !clause.exclusive, ..LockOptions::default() }
 }
 
-/// Locks a key and answers its current value; `None` if there is none, or if it is locked by others and to be skipped.
+/// Locks a key and returns its current value. Returns `None` if the key does not exist or is skipped by SKIP
+/// LOCKED.
+///
+/// # Errors
+///
+/// Fails on a lock wait timeout, a deadlock, a NOWAIT conflict or a storage error.
 pub async fn lock_value(key: Bytes, clause: LockClause, ctx: &ExecContext) -> Result<Option<Bytes>> {
     let txn = ctx.statement.txn.transaction_for(row::table_of_key(&key)).await?;
     let only_existing = !ctx.statement.txn.locks_absent();
@@ -44,8 +51,12 @@ pub async fn lock_value(key: Bytes, clause: LockClause, ctx: &ExecContext) -> Re
     Ok(locked.filter(|locked| !locked.skipped).and_then(|locked| locked.value))
 }
 
-/// Locks rows that were read in the statement's current view, and tells of each whether it is locked now: only others' rows that are to be
-/// skipped are not. [`Error::RowsChanged`] if one is not as it was read.
+/// Locks rows that were read from the statement's current view. Returns for each row whether it is now
+/// locked; only rows skipped by SKIP LOCKED are not.
+///
+/// # Errors
+///
+/// Fails with `RowsChanged` if a row has changed since it was read, or if a lock cannot be acquired.
 pub async fn lock_rows(keys: Vec<Bytes>, clause: LockClause, ctx: &ExecContext) -> Result<Vec<bool>> {
     let Some(table) = keys.first().map(|key| row::table_of_key(key)) else { return Ok(Vec::new()) };
     let read_at = ctx.statement.txn.current_view().await?.ts();
@@ -58,7 +69,7 @@ pub async fn lock_rows(keys: Vec<Bytes>, clause: LockClause, ctx: &ExecContext) 
     }
 }
 
-/// As a node of a plan.
+/// Opens the Lock operator.
 pub(crate) fn open(lock: &Lock, ctx: &ExecContext) -> Result<RowStream> {
     let input = operator::open(&lock.input, ctx)?;
     if !takes_locks(ctx) {
@@ -76,7 +87,7 @@ pub(crate) fn open(lock: &Lock, ctx: &ExecContext) -> Result<RowStream> {
 struct Locking {
     input: RowStream,
     tables: Vec<LockedTable>,
-    /// Rows that are still wanted.
+    /// Number of rows still needed.
     left: usize,
     ctx: ExecContext,
 }
@@ -95,7 +106,7 @@ impl Locking {
         Ok(None)
     }
 
-    /// Batches of few rows are put together: each is a request to the stores.
+    /// Coalesces small batches, because each batch costs a lock request.
     async fn together(&mut self) -> Result<Option<RecordBatch>> {
         let mut batches: Vec<RecordBatch> = Vec::new();
         let mut rows = 0;
@@ -113,7 +124,7 @@ impl Locking {
     }
 }
 
-/// Locks the rows of a batch, as many as are wanted, and leaves out what others have locked where that is to be skipped.
+/// Locks up to `needed` rows of a batch, and removes the rows that are skipped or not needed.
 async fn lock(
     batch: RecordBatch,
     wanted: usize,
@@ -150,5 +161,5 @@ async fn lock(
 
 fn keys<'a>(batch: &'a RecordBatch, table: &LockedTable) -> Result<&'a BinaryArray> {
     let column = batch.column(table.key).as_any().downcast_ref();
-    column.ok_or_else(|| Error::internal("the keys of rows to be locked are no bytes"))
+    column.ok_or_else(|| Error::internal("row key column is not binary"))
 }

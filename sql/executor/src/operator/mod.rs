@@ -1,4 +1,4 @@
-//! From a plan node to its stream of batches.
+//! Builds the stream of batches for each physical plan node.
 
 pub mod aggregate;
 pub(crate) mod cooperative;
@@ -35,7 +35,11 @@ use rutile_planner::plan::SubqueryKind;
 use rutile_planner::plan::physical::TableAccess;
 use rutile_planner::plan::physical::{PhysicalNode, PhysicalPlan};
 
-/// Opens a plan: nothing runs until the stream is polled.
+/// Opens a plan. Rows are not read until the stream is polled.
+///
+/// # Errors
+///
+/// Fails if a node's constants, limits or key ranges cannot be evaluated, or its operator cannot be built.
 pub fn open(plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
     let stream = cooperative::by_turns(open_node(plan, ctx)?, ctx);
     Ok(match &ctx.profile {
@@ -104,7 +108,7 @@ fn values(rows: &[Vec<Expr>], schema: &SchemaRef, ctx: &ExecContext) -> Result<R
     Ok(futures::stream::once(async move { Ok(batch) }).boxed())
 }
 
-/// One input after the other.
+/// Concatenates the inputs in order.
 fn union(inputs: &[PhysicalPlan], schema: &SchemaRef, ctx: &ExecContext) -> Result<RowStream> {
     let streams: Vec<RowStream> = inputs.iter().map(|input| open(input, ctx)).collect::<Result<_>>()?;
     let schema = schema.arrow();
@@ -115,27 +119,27 @@ fn union(inputs: &[PhysicalPlan], schema: &SchemaRef, ctx: &ExecContext) -> Resu
     Ok(renamed.boxed())
 }
 
-/// Batches of rows as they are computed.
+/// A stream of result batches.
 pub type RowStream = BoxStream<'static, Result<RecordBatch>>;
 
-/// What the operators of one execution share. Cheap to clone.
+/// State shared by the operators of one execution. Cheap to clone.
 #[derive(Clone)]
 pub struct ExecContext {
     pub statement: Arc<StatementContext>,
-    /// The statement's own, with the values of its subqueries behind the parameters.
+    /// The statement's evaluation context, with subquery results appended to the parameters.
     pub eval: Arc<EvalContext>,
     task: Arc<OnceLock<Arc<TaskContext>>>,
     /// The statement's common table expressions.
     pub(crate) ctes: Arc<[cte::Cte]>,
-    /// What the recursions around look at, by their numbers.
+    /// The current new rows of each enclosing recursive CTE, by its number.
     new_rows: Arc<[(usize, Arc<[RecordBatch]>)]>,
     turn: Arc<cooperative::Turn>,
-    /// Filled by EXPLAIN ANALYZE.
+    /// Runtime statistics, collected for EXPLAIN ANALYZE.
     pub(crate) profile: Option<Arc<explain::Profile>>,
 }
 
 impl ExecContext {
-    /// The context of a statement that has no subqueries yet.
+    /// Creates the context for a statement whose subqueries have not run yet.
     pub fn new(statement: Arc<StatementContext>) -> Self {
         let eval = Arc::clone(&statement.eval);
         ExecContext {
@@ -149,7 +153,7 @@ impl ExecContext {
         }
     }
 
-    /// The same with a value in a parameter slot.
+    /// Returns a copy with the given parameter slots set.
     pub fn with_params(&self, values: impl IntoIterator<Item = (usize, Datum)>) -> Self {
         let mut params = self.eval.params.clone();
         for (slot, value) in values {
@@ -161,13 +165,18 @@ impl ExecContext {
         ExecContext { eval: with_params(&self.eval, params), ..self.clone() }
     }
 
-    /// The same for the steps of a recursion: with the rows that are new to them.
+    /// Returns a copy in which the steps of recursive CTE `number` read `rows`.
     fn with_new_rows(&self, number: usize, rows: Arc<[RecordBatch]>) -> Self {
         let others = self.new_rows.iter().filter(|(other, _)| *other != number).cloned();
         ExecContext { new_rows: others.chain([(number, rows)]).collect(), ..self.clone() }
     }
 
-    /// What a table is read through: the transaction's snapshot, or current data where rows are read to be locked or changed.
+    /// Returns the read view for a table: the transaction's snapshot, or the latest data if rows are read to
+    /// be locked or modified.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a read timestamp cannot be obtained.
     pub async fn view(&self, access: &TableAccess) -> Result<ReadView> {
         match access.current {
             true => self.statement.txn.current_view().await,
@@ -175,13 +184,13 @@ impl ExecContext {
         }
     }
 
-    /// What DataFusion's operators run in: the statement's memory.
+    /// Returns the DataFusion task context, which is backed by the statement's memory quota.
     pub fn task(&self) -> Arc<TaskContext> {
         Arc::clone(self.task.get_or_init(|| datafusion::task_context(&self.statement.memory)))
     }
 }
 
-/// The same context with other parameters.
+/// Returns a copy of `eval` with other parameters.
 fn with_params(eval: &EvalContext, params: Vec<Datum>) -> Arc<EvalContext> {
     let mut context = eval.for_folding();
     context.params = params;
@@ -190,7 +199,7 @@ fn with_params(eval: &EvalContext, params: Vec<Datum>) -> Arc<EvalContext> {
     Arc::new(context)
 }
 
-/// Runs the subqueries of a plan; the context answered knows their values.
+/// Runs a plan's uncorrelated subqueries and returns a context that holds their values.
 pub(crate) async fn prepare(plan: &Plan, mut ctx: ExecContext) -> Result<ExecContext> {
     if !plan.ctes.is_empty() {
         ctx.ctes = plan.ctes.iter().map(cte::Cte::new).collect();
@@ -202,7 +211,7 @@ pub(crate) async fn prepare(plan: &Plan, mut ctx: ExecContext) -> Result<ExecCon
     Ok(ctx)
 }
 
-/// The value of a subquery.
+/// Runs a subquery and returns its value.
 pub(crate) async fn subquery_value(
     plan: &PhysicalPlan,
     kind: SubqueryKind,

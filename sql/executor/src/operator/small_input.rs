@@ -1,4 +1,4 @@
-//! Telling few rows from many before an operator is built for them.
+//! Buffers the start of an input to find out whether it is small, before an operator is chosen for it.
 
 use arrow::record_batch::RecordBatch;
 use datafusion_common::utils::memory::RecordBatchMemoryCounter;
@@ -7,28 +7,36 @@ use futures::StreamExt;
 use super::RowStream;
 use rutile_error::Result;
 
-/// Up to so many rows are few,
+/// Maximum number of rows in a small input.
 const ROWS_MAX: usize = 1024;
-/// unless they take more than this: an operator charges what it holds, and writes it to disk before there is too much of it.
+/// Maximum size of a small input. Larger inputs need an operator that tracks its memory and can spill.
 const BYTES_MAX: usize = 4 << 20;
 
-/// What an input turned out to be.
+/// The result of buffering an input.
 pub enum Read {
-    /// Few rows, all of them.
+    /// The complete input, which is small.
     All(Vec<RecordBatch>),
-    /// All rows, from the first.
+    /// A large input, as a stream that starts again at the first row.
     Many(RowStream),
 }
 
-/// Reads until it is clear which of both an input is.
+/// Reads until the input ends or turns out to be large.
+///
+/// # Errors
+///
+/// Returns the input's error.
 pub async fn read(input: RowStream) -> Result<Read> {
     read_up_to(ROWS_MAX, input).await
 }
 
-/// The same where few is up to `rows_max`.
+/// Like [`read`], with a custom row limit.
+///
+/// # Errors
+///
+/// Returns the input's error.
 pub async fn read_up_to(rows_max: usize, mut input: RowStream) -> Result<Read> {
     let (mut batches, mut rows, mut bytes) = (Vec::new(), 0, 0);
-    // Batches of one page share its memory.
+    // Batches from one page share their buffers, which must be counted only once.
     let mut memory = RecordBatchMemoryCounter::new();
     while let Some(batch) = input.next().await {
         let batch = batch?;

@@ -1,4 +1,5 @@
-//! ORDER BY, with a LIMIT as a heap of the best rows. Few rows are sorted as one batch: an operator costs more than that.
+//! The Sort and TopN operators. A small input is sorted directly as one batch, which is cheaper than building
+//! an operator.
 
 use std::sync::Arc;
 
@@ -20,7 +21,7 @@ use rutile_error::Result;
 use rutile_planner::plan::logical::{LimitClause, SortKey};
 use rutile_planner::plan::physical::PhysicalPlan;
 
-/// Above so many rows a LIMIT does not spare the sort of all.
+/// Maximum limit for a TopN heap. With a larger limit, all rows are sorted.
 const HEAP_ROWS_MAX: usize = 16_384;
 
 pub(crate) fn open(
@@ -48,7 +49,7 @@ pub(crate) fn open(
                 let (pieces, task) =
                     (in_pieces(rows, memory.quota_bytes() / 16), datafusion::sort_context(memory));
                 if bounds.is_some() {
-                    // A heap of the best rows cannot be written to disk.
+                    // A TopN heap cannot spill to disk.
                     let fetch = fetch.filter(|fetch| *fetch <= HEAP_ROWS_MAX);
                     return datafusion::first_rows(pieces, schema, ordering(&keys, &ctx), fetch, &task);
                 }
@@ -64,7 +65,8 @@ pub(crate) fn open(
     })
 }
 
-/// The same rows in batches of so many bytes at most, as far as rows are shorter: a sort must have room for several.
+/// Splits batches to at most `bytes_max` bytes each where the row size allows, because a sort must hold
+/// several at once.
 fn in_pieces(rows: RowStream, bytes_max: usize) -> RowStream {
     let cut = move |batch: RecordBatch| {
         let pieces =
@@ -75,7 +77,7 @@ fn in_pieces(rows: RowStream, bytes_max: usize) -> RowStream {
             if pieces == 1 {
                 return Ok(batch.clone());
             }
-            // A slice would keep, and count as, the whole.
+            // Copy the rows, as a slice would retain and be charged for the whole batch.
             let to = batch_rows.min(from + step);
             Ok(take_record_batch(&batch, &UInt32Array::from_iter_values(from as u32..to as u32))?)
         };
@@ -84,7 +86,7 @@ fn in_pieces(rows: RowStream, bytes_max: usize) -> RowStream {
     rows.map_ok(cut).try_flatten().boxed()
 }
 
-/// The first `fetch` rows in order.
+/// Sorts a batch and returns the first `fetch` rows.
 fn sort_batch(
     batch: &RecordBatch,
     keys: &[SortKey],
@@ -100,14 +102,15 @@ fn sort_batch(
         columns.push(SortColumn { values, options: Some(options(key)) });
     }
     if fetch.is_some() {
-        // Pages of a result neither repeat nor lose rows with equal keys.
+        // Break ties by input position, so that paginated results neither repeat nor lose rows with equal
+        // keys.
         let numbers = UInt32Array::from_iter_values(0..batch.num_rows() as u32);
         columns.push(SortColumn { values: Arc::new(numbers), options: None });
     }
     Ok(take_record_batch(batch, &lexsort_to_indices(&columns, fetch)?)?)
 }
 
-/// MySQL puts NULL below every value.
+/// Returns the sort options of a key. MySQL sorts NULL below every value.
 fn options(key: &SortKey) -> SortOptions {
     SortOptions { descending: key.desc, nulls_first: !key.desc }
 }

@@ -1,4 +1,4 @@
-//! Accounts, roles and what they were granted: the tables of `mysql` that tools read, and those of information_schema about privileges.
+//! The grant tables of the `mysql` database and the privilege and role tables of `information_schema`.
 
 use std::sync::Arc;
 
@@ -12,14 +12,14 @@ fn y_n(yes: bool) -> Datum {
     s(if yes { "Y" } else { "N" })
 }
 
-/// The accounts that somebody may look at: their own, or all.
+/// Returns the accounts visible to the session: all of them with SELECT on `mysql`, otherwise only its own.
 fn visible(ctx: &StatementContext) -> impl Iterator<Item = &Arc<Account>> {
     let access = ctx.environment.access();
     let all = access.on_database("mysql").has(Privileges::SELECT);
     ctx.schema.accounts().iter().filter(move |account| all || account.name == access.account)
 }
 
-/// A row of one of the tables of `mysql`.
+/// Returns the rows of a grant table in the `mysql` database.
 pub fn mysql(table: &str, ctx: &StatementContext) -> Vec<Row> {
     let accounts = || ctx.schema.accounts().iter();
     match table {
@@ -35,7 +35,7 @@ pub fn mysql(table: &str, ctx: &StatementContext) -> Vec<Row> {
     }
 }
 
-/// A row of `mysql.user`.
+/// Returns an account's row of `mysql.user`.
 fn user(account: &Account, ctx: &StatementContext) -> Row {
     let (name, terms, global) = (&account.name, &account.terms, account.grants.global);
     let roles = Privileges::CREATE_ROLE.or(Privileges::DROP_ROLE);
@@ -59,10 +59,10 @@ fn user(account: &Account, ctx: &StatementContext) -> Row {
     row
 }
 
-/// Its rows of `mysql.db`.
+/// Returns an account's rows of `mysql.db`.
 fn databases(account: &Account) -> Vec<Row> {
     let of_database = Privileges::OF_DATABASE.or(Privileges::GRANT);
-    // The table has them in the order in which they came to MySQL.
+    // The columns are in the order in which MySQL introduced the privileges.
     let mut order: Vec<Privileges> =
         Privileges::columns().map(|(privilege, _)| privilege).filter(|p| of_database.has(*p)).collect();
     let execute = order.iter().position(|privilege| *privilege == Privileges::EXECUTE);
@@ -78,7 +78,7 @@ fn databases(account: &Account) -> Vec<Row> {
     account.grants.databases.iter().map(row).collect()
 }
 
-/// `Select,Insert,Create View`
+/// Formats privileges as a SET value, such as `Select,Insert,Create View`.
 fn set(privileges: Privileges) -> Datum {
     let word = |name: &str| {
         let mut letters = name.to_lowercase().into_bytes();
@@ -91,7 +91,7 @@ fn set(privileges: Privileges) -> Datum {
     s(privileges.names().map(word).collect::<Vec<_>>().join(","))
 }
 
-/// Its rows of `mysql.tables_priv`.
+/// Returns an account's rows of `mysql.tables_priv`.
 fn tables(account: &Account, ctx: &StatementContext) -> Vec<Row> {
     let name = &account.name;
     let row = |grant: &TableGrant| {
@@ -109,7 +109,7 @@ fn tables(account: &Account, ctx: &StatementContext) -> Vec<Row> {
     account.grants.tables.iter().map(row).collect()
 }
 
-/// Its rows of `mysql.columns_priv`.
+/// Returns an account's rows of `mysql.columns_priv`.
 fn columns(account: &Account, ctx: &StatementContext) -> Vec<Row> {
     let name = &account.name;
     let mut rows = Vec::new();
@@ -123,14 +123,14 @@ fn columns(account: &Account, ctx: &StatementContext) -> Vec<Row> {
     rows
 }
 
-/// Its rows of `mysql.global_grants`.
+/// Returns an account's rows of `mysql.global_grants`.
 fn dynamic(account: &Account) -> Vec<Row> {
     let name = &account.name;
     let grants = account.grants.dynamic.iter();
     grants.map(|(own, option)| vec![s(&name.user), s(&name.host), s(own), y_n(*option)]).collect()
 }
 
-/// Its rows of `mysql.password_history`.
+/// Returns an account's rows of `mysql.password_history`.
 fn past_passwords(account: &Account, ctx: &StatementContext) -> Vec<Row> {
     let name = &account.name;
     let row = |past: &PastPassword| {
@@ -140,7 +140,7 @@ fn past_passwords(account: &Account, ctx: &StatementContext) -> Vec<Row> {
     account.terms.past.iter().map(row).collect()
 }
 
-/// Its rows of `mysql.role_edges`.
+/// Returns an account's rows of `mysql.role_edges`.
 fn role_edges(account: &Account) -> Vec<Row> {
     let name = &account.name;
     let row = |(role, admin): (&AccountName, &bool)| {
@@ -149,14 +149,15 @@ fn role_edges(account: &Account) -> Vec<Row> {
     account.roles.iter().map(row).collect()
 }
 
-/// Its rows of `mysql.default_roles`.
+/// Returns an account's rows of `mysql.default_roles`.
 fn default_roles(account: &Account) -> Vec<Row> {
     let name = &account.name;
     let row = |role: &AccountName| vec![s(&name.host), s(&name.user), s(&role.host), s(&role.user)];
     account.default_roles.iter().map(row).collect()
 }
 
-/// Rows of one of the tables about privileges: whose, then `of`, the privilege, and whether it may be granted on.
+/// Returns rows for a `*_PRIVILEGES` table: grantee, catalog, the parts of `object`, privilege and
+/// `IS_GRANTABLE`.
 fn rows_of(name: &AccountName, privileges: Privileges, of: &[&str]) -> Vec<Row> {
     let option = privileges.has(Privileges::GRANT);
     let names = privileges.without(Privileges::GRANT).names();
@@ -223,7 +224,7 @@ pub fn user_attributes(ctx: &StatementContext) -> Vec<Row> {
     visible(ctx).map(row).collect()
 }
 
-/// ENABLED_ROLES: those that are active.
+/// Returns the rows of `ENABLED_ROLES`: the session's active roles.
 pub fn enabled_roles(ctx: &StatementContext) -> Vec<Row> {
     let access = ctx.environment.access();
     let own = ctx.schema.accounts().get(&access.account);
@@ -235,7 +236,8 @@ pub fn enabled_roles(ctx: &StatementContext) -> Vec<Row> {
     access.roles.iter().map(row).collect()
 }
 
-/// APPLICABLE_ROLES: those that can be active, and those that they bring; or only those that may be granted on.
+/// Returns the rows of `APPLICABLE_ROLES`: the roles that the account can activate and the roles granted to
+/// them. With `only_grantable`, returns only roles granted WITH ADMIN OPTION.
 pub fn applicable_roles(only_grantable: bool, ctx: &StatementContext) -> Vec<Row> {
     let access = ctx.environment.access();
     let accounts = ctx.schema.accounts();
@@ -269,7 +271,8 @@ pub fn applicable_roles(only_grantable: bool, ctx: &StatementContext) -> Vec<Row
     rows
 }
 
-/// ROLE_TABLE_GRANTS and ROLE_COLUMN_GRANTS: what active roles were granted on tables.
+/// Returns the rows of `ROLE_TABLE_GRANTS` or, with `of_columns`, `ROLE_COLUMN_GRANTS`: the privileges of the
+/// active roles.
 pub fn role_grants(of_columns: bool, ctx: &StatementContext) -> Vec<Row> {
     let access = ctx.environment.access();
     let mut rows = Vec::new();

@@ -1,6 +1,7 @@
-//! What a query asks of a system table that has rows for tables: some of its columns, and tables whose names meet its conditions.
+//! Column pruning and predicate pushdown for system tables that describe tables.
 //!
-//! The conditions on names are judged before anything is computed: to look one table up costs the same in a database of thousands.
+//! Conditions on database and table names are evaluated before any row is computed, so looking up one table
+//! stays cheap in a database with thousands.
 
 use rutile_expr::expr::Volatility;
 use rutile_expr::{EvalContext, Expr};
@@ -10,6 +11,7 @@ use rutile_catalog::model::{ColumnInfo, DatabaseInfo, TableInfo};
 use rutile_error::Result;
 use rutile_planner::context::StatementContext;
 
+/// The columns and tables that a query needs from a system table.
 pub struct Asked<'a> {
     pub ctx: &'a StatementContext,
     tables: Vec<(&'a DatabaseInfo, &'a TableInfo)>,
@@ -17,7 +19,12 @@ pub struct Asked<'a> {
 }
 
 impl<'a> Asked<'a> {
-    /// `offsets` are those of the columns that are read; the conditions name them by their places in that list.
+    /// Creates a request. `offsets` lists the columns that are read, and `conditions` refer to columns by
+    /// their position in that list.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the batch of table names cannot be built.
     pub fn new(
         system: &'a TableInfo,
         offsets: &[usize],
@@ -26,19 +33,19 @@ impl<'a> Asked<'a> {
     ) -> Result<Asked<'a>> {
         let columns = offsets.iter().map(|offset| &system.columns[*offset]).collect();
         let mut asked = Asked { ctx, tables: all_tables(ctx).collect(), columns };
-        // There the names are those of the tables that a view reads.
+        // In VIEW_TABLE_USAGE, the name columns refer to the tables that a view reads.
         if system.name != "VIEW_TABLE_USAGE" {
             asked.keep_named(conditions)?;
         }
         Ok(asked)
     }
 
-    /// The tables to give rows for, with their databases.
+    /// Returns the tables to produce rows for, with their databases.
     pub fn tables(&self) -> impl Iterator<Item = (&'a DatabaseInfo, &'a TableInfo)> {
         self.tables.iter().copied()
     }
 
-    /// Whether a column is read.
+    /// Returns whether the query reads a column.
     pub fn reads(&self, column: &str) -> bool {
         self.columns.iter().any(|read| read.name == column)
     }
@@ -64,7 +71,7 @@ impl<'a> Asked<'a> {
         let eval = EvalContext { params: eval.params.clone(), ..eval.for_folding() };
         let mut kept = vec![true; rows.len()];
         for condition in conditions {
-            // The conditions are judged again with the whole rows, which is where their errors and warnings belong.
+            // The conditions are evaluated again on the full rows, which reports any errors and warnings.
             let Ok(passes) = condition.eval_predicate(&eval, &names) else { continue };
             kept.iter_mut().zip(&passes).for_each(|(kept, passes)| *kept &= passes == Some(true));
         }
@@ -74,7 +81,7 @@ impl<'a> Asked<'a> {
     }
 }
 
-/// What a column says of a row's table if it is its name or its database's.
+/// Returns the database or table name if `column` is one of the name columns.
 fn name_in<'n>(column: &ColumnInfo, database: &'n str, table: &'n str) -> Option<&'n str> {
     match column.name.as_str() {
         "TABLE_SCHEMA" | "CONSTRAINT_SCHEMA" | "SCHEMA_NAME" => Some(database),

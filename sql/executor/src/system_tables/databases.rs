@@ -1,4 +1,4 @@
-//! SCHEMATA.
+//! `information_schema.SCHEMATA` and `SCHEMATA_EXTENSIONS`.
 
 use rutile_expr::types::Datum;
 

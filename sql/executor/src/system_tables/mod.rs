@@ -1,8 +1,10 @@
-//! Tables that are computed when they are read: `information_schema`, and what clients read of `performance_schema` and `mysql`.
+//! In-memory system tables, computed on read: `information_schema` and the parts of `performance_schema` and
+//! `mysql` that clients use.
 //!
-//! Names and types of their columns are in `definitions.txt`, taken from MySQL: a line `database.table`, then the columns
-//! as `name:type`, with `!` before those that are NOT NULL, and for a view `AS` and its query. A table without rows here is empty because we have nothing
-//! of its kind (routines, triggers, partitions, events).
+//! Column names and types come from MySQL and are listed in `definitions.txt`. Each table has a line
+//! `database.table`, followed by its columns as `name:type` (prefixed with `!` if NOT NULL) and, for a view,
+//! `AS` and its query. Tables without an implementation here are empty, because Rutile has no such objects
+//! (routines, triggers, events).
 
 mod accounts;
 mod asked;
@@ -36,8 +38,14 @@ const CATALOG: &str = "def";
 /// One row: a value per column, in the order of definition.
 type Row = Vec<Datum>;
 
-/// The rows of a system table that `conditions` may let pass, its columns in the order of definition. What is costly is computed only
-/// for the columns with these offsets; the conditions name columns by their places in that list.
+/// Returns the rows of a system table that may satisfy `conditions`, with all columns in definition order.
+/// Expensive values are computed only for the columns in `offsets`. The conditions refer to columns by their
+/// position in `offsets`.
+///
+/// # Errors
+///
+/// Returns `NoSuchTable` if there is no such system table. Also fails if evaluating a condition or reading
+/// storage fails.
 pub async fn read(
     database: &str,
     table: &str,
@@ -101,7 +109,11 @@ pub async fn read(
     batch(&types, &rows)
 }
 
-/// A batch of rows.
+/// Converts rows to a record batch.
+///
+/// # Errors
+///
+/// Fails if a value does not match its column's type.
 pub fn batch(columns: &[(&str, &FieldType)], rows: &[Row]) -> Result<RecordBatch> {
     let fields: Vec<_> = columns.iter().map(|(name, ty)| ty.arrow_field(name).with_nullable(true)).collect();
     let mut arrays = Vec::with_capacity(columns.len());
@@ -111,20 +123,20 @@ pub fn batch(columns: &[(&str, &FieldType)], rows: &[Row]) -> Result<RecordBatch
     let schema = Arc::new(arrow::datatypes::Schema::new(fields));
     let options = RecordBatchOptions::new().with_row_count(Some(rows.len()));
     RecordBatch::try_new_with_options(schema, arrays, &options)
-        .map_err(|error| Error::internal(format!("rows of a system table do not fit its columns: {error}")))
+        .map_err(|error| Error::internal(format!("system table rows do not match the column types: {error}")))
 }
 
-/// Text.
+/// Returns a string datum.
 pub fn s(text: impl Into<String>) -> Datum {
     Datum::String(text.into())
 }
 
-/// Text or NULL.
+/// Returns a string datum, or NULL for `None`.
 pub fn os(text: Option<impl Into<String>>) -> Datum {
     text.map_or(Datum::Null, s)
 }
 
-/// An unsigned number.
+/// Returns an unsigned integer datum.
 pub fn u(number: u64) -> Datum {
     Datum::UInt(number)
 }
@@ -141,17 +153,17 @@ fn yes_no(yes: bool) -> Datum {
     s(if yes { "YES" } else { "NO" })
 }
 
-/// A point in time in the session's zone.
+/// Converts Unix milliseconds to a datetime in the session time zone, truncated to seconds.
 pub fn time_of(ms: i64, ctx: &StatementContext) -> Datum {
     moment(ms / 1000 * 1_000_000, ctx)
 }
 
-/// The same from microseconds.
+/// Converts Unix microseconds to a datetime in the session time zone.
 fn moment(micros: i64, ctx: &StatementContext) -> Datum {
     ctx.eval.time_zone.from_unix_micros(micros).map_or(Datum::Null, Datum::Time)
 }
 
-/// Forgets the rows of a system table, if it is one that collects them.
+/// Truncates a system table that accumulates rows. Returns `false` for any other table.
 pub fn truncate(database: &str, table: &str, ctx: &StatementContext) -> bool {
     match (database.to_lowercase().as_str(), table.to_lowercase().as_str()) {
         (
@@ -166,7 +178,7 @@ pub fn truncate(database: &str, table: &str, ctx: &StatementContext) -> bool {
     true
 }
 
-/// The tables a session sees, with their databases.
+/// Returns the tables visible to the session, with their databases.
 fn all_tables(ctx: &StatementContext) -> impl Iterator<Item = (&DatabaseInfo, &TableInfo)> {
     let access = ctx.environment.access();
     let tables =
@@ -174,7 +186,8 @@ fn all_tables(ctx: &StatementContext) -> impl Iterator<Item = (&DatabaseInfo, &T
     tables.filter(move |(database, table)| access.sees_table(&database.name, &table.name))
 }
 
-/// What a session may do with a column, as SHOW FULL COLUMNS lists it; `None` for a column that it does not see.
+/// Returns the session's privileges on a column as listed by SHOW FULL COLUMNS, or `None` if the column is
+/// not visible to it.
 pub fn column_privileges(
     access: &Access,
     database: &str,

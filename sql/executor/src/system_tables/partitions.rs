@@ -1,4 +1,4 @@
-//! `PARTITIONS` of information_schema: a row for each partition, or subpartition where there are any, and one for each other table.
+//! `information_schema.PARTITIONS`: one row per physical partition, and one per non-partitioned table.
 
 use rutile_expr::types::Datum;
 
@@ -10,6 +10,9 @@ use rutile_catalog::model::{DatabaseInfo, PartitionInfo, Partitioning, TableInfo
 use rutile_catalog::table::estimate;
 use rutile_error::Result;
 
+/// # Errors
+///
+/// Fails if a row count cannot be estimated.
 pub async fn partitions(asked: &Asked<'_>) -> Result<Vec<Row>> {
     let mut rows = Vec::new();
     for (database, table) in asked.tables() {

@@ -1,4 +1,4 @@
-//! What runs and how it is set: PROCESSLIST, variables, status.
+//! System tables for the process list, the optimizer trace, and system and status variables.
 
 use rutile_expr::types::Datum;
 
@@ -21,13 +21,13 @@ pub fn process_list(ctx: &StatementContext) -> Vec<Row> {
     ctx.environment.processes().into_iter().map(row).collect()
 }
 
-/// The plan of the last statement that was traced.
+/// Returns the rows of `OPTIMIZER_TRACE`: the plan of the last traced statement.
 pub fn optimizer_trace(ctx: &StatementContext) -> Vec<Row> {
     let row = |(query, trace)| vec![s(query), s(trace), Datum::Int(0), Datum::Int(0)];
     ctx.environment.optimizer_trace().into_iter().map(row).collect()
 }
 
-/// The tables of performance_schema with names and values.
+/// Returns the rows of a `performance_schema` variables or status table.
 pub fn variables(ctx: &StatementContext, table: &str) -> Vec<Row> {
     let pairs = match table {
         "global_variables" => ctx.environment.variables(VariableScope::Global),

@@ -1,17 +1,17 @@
-//! What the server offers: character sets, collations, engines, plugins.
+//! System tables for server capabilities: character sets, collations, engines, plugins and keywords.
 
 use rutile_expr::types::{Charset, Collation, Datum};
 
 use super::{Row, s, u};
 
-/// Every character set, in the order of their default collations' numbers.
+/// Returns all character sets, ordered by the ID of their default collation.
 fn charsets() -> Vec<Charset> {
     let mut defaults: Vec<Collation> = Collation::ALL.iter().copied().filter(|c| c.is_default()).collect();
     defaults.sort_by_key(|collation| collation.id());
     defaults.into_iter().map(Collation::charset).collect()
 }
 
-/// Every collation, character set by character set.
+/// Returns all collations, grouped by character set.
 fn all_collations() -> Vec<Collation> {
     let mut collations = Collation::ALL.to_vec();
     collations.sort_by_key(|collation| (collation.charset().name(), collation.id()));
@@ -80,7 +80,7 @@ pub fn plugins() -> Vec<Row> {
     ]
 }
 
-/// MySQL's keywords, those that are reserved with `!` behind them.
+/// MySQL's keywords. Reserved keywords have the suffix `!`.
 const KEYWORDS: &str = include_str!("keywords.txt");
 
 pub fn keywords() -> Vec<Row> {

@@ -1,4 +1,4 @@
-//! What statements have done: sums and times by digest, the slow ones.
+//! System tables for statement summaries by digest and the slow query log.
 
 use rutile_expr::types::{Datum, Duration};
 
@@ -32,12 +32,12 @@ pub fn by_digest(ctx: &StatementContext) -> Vec<Row> {
             totals.rows_examined,
         ];
         row.extend(sums.map(u));
-        // Temporary tables, joins without a key, ranges: nothing here is of their kind.
+        // Temporary table, full join and range counters do not apply to Rutile.
         row.extend(std::iter::repeat_n(none.clone(), 6));
         row.push(u(totals.scans));
         row.extend(std::iter::repeat_n(none.clone(), 4));
         row.push(u(totals.scans));
-        // Processor time, memory, other engines.
+        // CPU time, memory and secondary engine counters.
         row.extend(std::iter::repeat_n(none, 5));
         row.extend([totals.first_seen, totals.last_seen].map(|seen| moment(unix_micros(seen), ctx)));
         row.extend([0.95, 0.99, 0.999].map(|part| u(totals.quantile(part))));

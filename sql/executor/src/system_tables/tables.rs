@@ -1,4 +1,4 @@
-//! TABLES, COLUMNS, STATISTICS and the tables of constraints.
+//! The `information_schema` tables TABLES, COLUMNS and STATISTICS, and the constraint tables.
 
 use rutile_expr::types::{Datum, FieldType};
 
@@ -11,6 +11,9 @@ use rutile_catalog::model::{
 use rutile_error::Result;
 use rutile_planner::context::StatementContext;
 
+/// # Errors
+///
+/// Fails if a row count or AUTO_INCREMENT value cannot be read.
 pub async fn tables(asked: &Asked<'_>) -> Result<Vec<Row>> {
     let mut rows = Vec::new();
     for (database, table) in asked.tables() {
@@ -74,7 +77,11 @@ async fn table_row(database: &DatabaseInfo, table: &TableInfo, asked: &Asked<'_>
     ])
 }
 
-/// The next AUTO_INCREMENT value of a table.
+/// Returns the next AUTO_INCREMENT value of a table.
+///
+/// # Errors
+///
+/// Fails if the counter cannot be read.
 pub async fn next_auto_id(table: &TableInfo, ctx: &StatementContext) -> Result<u64> {
     rutile_catalog::table::auto_id::peek(&ctx.client, table).await
 }
@@ -123,7 +130,7 @@ pub fn columns(asked: &Asked<'_>) -> Vec<Row> {
     rows
 }
 
-/// Character set and collation of a column that has them.
+/// Returns the character set and collation of a column, or NULLs if it has none.
 fn collation_of(ty: &FieldType) -> (Datum, Datum) {
     if !ty.has_charset() || ty.is_binary_string() {
         return (Datum::Null, Datum::Null);
@@ -131,7 +138,7 @@ fn collation_of(ty: &FieldType) -> (Datum, Datum) {
     (s(ty.collation.charset().name()), s(ty.collation.name()))
 }
 
-/// Indexes that can be seen, with the columns of each.
+/// Returns the public indexes of a table.
 fn public_indexes(table: &TableInfo) -> impl Iterator<Item = &IndexInfo> {
     table.indexes.iter().map(|index| &**index).filter(|index| index.state.is_public())
 }
@@ -140,7 +147,7 @@ fn parts(index: &IndexInfo) -> impl Iterator<Item = (u64, &IndexColumnInfo)> {
     index.columns.iter().enumerate().map(|(position, part)| (position as u64 + 1, part))
 }
 
-/// `COLUMN_STATISTICS`: the histograms that were asked for.
+/// Returns the rows of `COLUMN_STATISTICS`: the explicitly requested histograms.
 pub fn column_statistics(asked: &Asked<'_>) -> Vec<Row> {
     let mut rows = Vec::new();
     for (database, table) in asked.tables().filter(|(_, table)| table.kind == TableKind::Base) {
@@ -154,7 +161,12 @@ pub fn column_statistics(asked: &Asked<'_>) -> Vec<Row> {
     rows
 }
 
-/// TABLE_ROWS and Rows: exact for small tables, else what the statistics say, else an estimate.
+/// Returns the row count for `TABLE_ROWS` and SHOW TABLE STATUS: exact for small tables, otherwise from
+/// statistics if available, otherwise estimated.
+///
+/// # Errors
+///
+/// Fails if the table cannot be sampled.
 pub async fn row_count(table: &TableInfo, ctx: &StatementContext) -> Result<u64> {
     let seen = rutile_catalog::table::estimate::rows(&ctx.client, table).await?;
     let stats = ctx.statistics.of(table);
@@ -324,7 +336,7 @@ pub fn check_constraints(asked: &Asked<'_>) -> Vec<Row> {
     rows
 }
 
-/// The tables of what engines keep about tables, which is nothing here.
+/// Returns the rows of the `*_EXTENSIONS` tables. Engine attributes are always NULL.
 pub fn extensions(name: &str, asked: &Asked<'_>) -> Vec<Row> {
     let mut rows = Vec::new();
     for (database, table) in asked.tables() {

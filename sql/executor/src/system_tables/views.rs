@@ -1,4 +1,4 @@
-//! VIEWS and VIEW_TABLE_USAGE.
+//! `information_schema.VIEWS` and `VIEW_TABLE_USAGE`.
 
 use super::asked::Asked;
 use super::{CATALOG, Row, s, yes_no};

@@ -1,4 +1,5 @@
-//! What a write does by way of foreign keys: parents are looked for, children are refused, changed or deleted.
+//! Foreign key enforcement for writes: checks that parent rows exist, and applies referential actions
+//! (RESTRICT, CASCADE, SET NULL) to child rows.
 
 use std::collections::HashMap;
 
@@ -19,24 +20,24 @@ use rutile_catalog::table::{Handle, index, row};
 use rutile_error::{Error, Result};
 use rutile_planner::context::StatementContext;
 
-/// Tables that a change may go through.
+/// Maximum depth of cascading changes.
 const DEPTH_MAX: usize = 15;
-/// Parents whose children are looked for at once.
+/// Number of parent rows whose children are looked up concurrently.
 const LOOKUPS_TOGETHER: usize = 16;
 
-/// The foreign keys of a table that is written.
+/// The foreign key state of a table that is being written.
 #[derive(Default)]
 pub(crate) struct References<'a> {
     parents: Vec<ParentKey<'a>>,
     children: Vec<ChildKey<'a>>,
-    /// Whether parents are there that this transaction has not written.
+    /// Whether each looked-up parent key exists, for keys that this transaction has not written.
     found: HashMap<Bytes, bool>,
     gone: Vec<Gone>,
-    /// How many changes of other tables have led to these.
+    /// The number of cascade levels that led to this writer.
     depth: usize,
 }
 
-/// A row that changes.
+/// An update of one row.
 pub struct RowChange {
     pub old: Row,
     pub old_handle: Handle,
@@ -58,7 +59,7 @@ impl<'a> References<'a> {
         })
     }
 
-    /// A row was changed or deleted.
+    /// Records that a row was updated or deleted, if that triggers a referential action.
     pub(crate) fn note(&mut self, old: &[Datum], new: Option<&[Datum]>) {
         if self.children.is_empty() {
             return;
@@ -71,7 +72,11 @@ impl<'a> References<'a> {
 }
 
 impl TableWriter<'_> {
-    /// Locks the parents of rows that are to be written, and learns which are there.
+    /// Takes shared locks on the parents of rows that will be written, and records which of them exist.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a parent key cannot be encoded or its lock cannot be acquired.
     pub async fn find_parents<'r>(&mut self, rows: impl IntoIterator<Item = &'r Row>) -> Result<()> {
         let References { parents, found, .. } = &mut self.references;
         if parents.is_empty() {
@@ -104,7 +109,8 @@ impl TableWriter<'_> {
         Ok(())
     }
 
-    /// Whether a row's parents are there, those that it had before left out. [`TableWriter::find_parents`] has looked for them.
+    /// Checks that a row's parents exist, skipping references that are unchanged from `old`.
+    /// [`TableWriter::lock_parents`] must have been called.
     pub(crate) fn check_parents(&self, row: &[Datum], old: Option<&[Datum]>) -> Result<()> {
         for parent in &self.references.parents {
             if old.is_some_and(|old| parent.is_same(old, row)) {
@@ -125,17 +131,22 @@ impl TableWriter<'_> {
         Ok(())
     }
 
-    /// Whether rows of this table may refer to others of it: then each must be settled before the next one is written.
+    /// Returns whether the table references itself. If so, referential actions must be applied after each
+    /// row.
     pub fn refers_to_itself(&self) -> bool {
         self.references.children.iter().any(|child| child.referrer.table.id == self.table.id)
     }
 
-    /// Whether other rows may change with those of this table.
+    /// Returns whether any foreign key references this table.
     pub fn has_children(&self) -> bool {
         !self.references.children.is_empty()
     }
 
-    /// Rows that were read before some of them changed or went, as they are now.
+    /// Rereads rows that may have been changed since they were read, and omits those that were deleted.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the rows cannot be locked, read or decoded.
     pub async fn as_they_are(&mut self, rows: Vec<(Row, Handle)>) -> Result<Vec<(Row, Handle)>> {
         let key = |(row, handle): &(Row, Handle)| Ok(row::row_key(self.physical(row)?.id, handle));
         let keys = rows.iter().map(key).collect::<Result<_>>()?;
@@ -149,19 +160,26 @@ impl TableWriter<'_> {
         Ok(current)
     }
 
-    /// Another row has taken the place of those that were deleted since the last [`TableWriter::settle`].
+    /// Records that `row` replaces the rows deleted since the last
+    /// [`TableWriter::apply_referential_actions`].
     pub fn replaced_by(&mut self, row: &[Datum]) {
         self.references.gone.iter_mut().for_each(|gone| gone.new = Some(row.to_vec()));
     }
 
-    /// Does to the children of changed and deleted rows what their foreign keys say.
+    /// Applies the foreign keys' referential actions to the children of updated and deleted rows.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `ParentRowIsReferenced` if a foreign key restricts the change, with `ForeignKeyTooDeep` if
+    /// cascades nest too deeply, or if a child write fails.
     pub async fn settle(&mut self) -> Result<()> {
         let gone = std::mem::take(&mut self.references.gone);
         if gone.is_empty() {
             return Ok(());
         }
         let ts = match self.txn.mode() {
-            // After the locks on the parents: whoever had them shared is seen.
+            // Read after the parents are locked, to see the writes of transactions that held shared locks on
+            // them.
             TxnMode::Pessimistic => self.ctx.client.timestamp().await?,
             TxnMode::Optimistic => self.txn.start_ts().await?,
         };
@@ -184,7 +202,7 @@ impl TableWriter<'_> {
         Box::pin(self.settle())
     }
 
-    /// Fails if there are children of rows that must have none.
+    /// Fails if a restricting foreign key has child rows for any of the changed parents.
     async fn refuse(&self, child: &ChildKey<'_>, gone: &[Gone], view: &ReadView) -> Result<()> {
         let refuses = |action| !matches!(action, ReferenceAction::Cascade | ReferenceAction::SetNull);
         let mut ranges = Vec::new();
@@ -203,7 +221,7 @@ impl TableWriter<'_> {
         Ok(())
     }
 
-    /// Deletes or changes the children of a row.
+    /// Deletes or updates the children of one parent row.
     async fn follow(&self, child: &ChildKey<'_>, gone: &Gone, view: &ReadView) -> Result<()> {
         let Some(range) = child.range(self.eval, &gone.old)? else { return Ok(()) };
         let mut scanner = view.scan(range.clone(), ScanOptions::default());
@@ -230,7 +248,8 @@ impl TableWriter<'_> {
         Ok(())
     }
 
-    /// The rows behind entries, as they are under locks, as far as they still refer to the parent.
+    /// Locks and reads the rows of a page of index entries, and returns those that still reference the
+    /// parent.
     async fn children(
         &mut self,
         key: &ChildKey<'_>,
@@ -246,7 +265,7 @@ impl TableWriter<'_> {
         self.learn(handles.iter().map(|handle| row::row_key(table.id, handle)).collect(), true).await?;
         let mut children = Vec::with_capacity(handles.len());
         for handle in handles {
-            // Tables with foreign keys have no partitions.
+            // Tables with foreign keys are never partitioned.
             if let Some(row) = self.row_of(&handle, &[]).await?
                 && key.refers(self.eval, &row, range)?
             {
@@ -290,7 +309,11 @@ impl TableWriter<'_> {
         self.settle_deeper().await
     }
 
-    /// The handle of a changed row, which had this one.
+    /// Returns the handle of an updated row whose previous handle was `old`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the primary key cannot be encoded.
     pub fn handle_of(&self, row: &[Datum], old: &Handle) -> Result<Handle> {
         match self.table.handle {
             HandleKind::Hidden => Ok(old.clone()),
@@ -299,7 +322,11 @@ impl TableWriter<'_> {
         }
     }
 
-    /// Makes sure that duplicates and missing parents among changed rows will be found.
+    /// Takes the locks and does the reads that detect duplicate keys and missing parents among updated rows.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a key cannot be encoded, locked or read.
     pub async fn prepare_changes(&mut self, changes: &[RowChange]) -> Result<()> {
         let (mut moving, mut given_up) = (Vec::new(), Vec::new());
         for c in changes {

@@ -1,15 +1,15 @@
-//! Inserts, changes and deletes rows together with their index entries, and keeps unique keys unique.
+//! Row mutations: inserts, updates and deletes rows with their index entries, and enforces unique keys.
 //!
-//! Who finds a duplicate depends on the transaction:
+//! Duplicate detection depends on the transaction:
 //!
-//! | transaction | found by | reported |
+//! | transaction | detected by | reported |
 //! |---|---|---|
-//! | one statement, optimistic | the store, when the key is prewritten (`insert` flag) | at commit, see [`duplicate_of_key`] |
-//! | pessimistic | locking the keys with a check of their existence | at the statement |
-//! | several statements, optimistic | reading the keys at the start timestamp | at the statement |
+//! | autocommit, optimistic | the store, at prewrite (`insert` flag) | at commit, see [`duplicate_of_key`] |
+//! | pessimistic | locking the keys with an existence check | by the statement |
+//! | explicit, optimistic | reading the keys at the start timestamp | by the statement |
 //!
-//! Entries of other indexes are written blindly: whoever changes them holds the row's key. Writes respect schema states: an
-//! index or column in delete-only state loses entries and gains none.
+//! Non-unique index entries are written blindly, because any writer also holds the row key. Writes respect
+//! schema states: an index or column in the delete-only state has entries deleted but never added.
 
 pub(crate) mod cascade;
 
@@ -42,34 +42,38 @@ pub struct TableWriter<'a> {
     pub(crate) txn: &'a Transaction,
     effects: &'a Effects,
     found: Found,
-    /// Foreign keys to heed, and what they have yet to do.
+    /// Foreign keys to enforce, and their pending referential actions.
     pub(crate) references: References<'a>,
-    /// Of a table with partitions: where its rows belong.
+    /// Routes rows to partitions; `None` for a non-partitioned table.
     router: Option<&'a Router>,
-    /// The partitions that the statement is about.
+    /// Partitions listed in the statement's PARTITION clause.
     named: Option<&'a [usize]>,
     lock_wait_ms: u64,
-    /// The store finds duplicates at commit.
+    /// Whether duplicate detection is left to the store at commit.
     checked_at_commit: bool,
 }
 
-/// Which of a row's unique keys is taken, and by which row.
+/// A unique key violation: the index and the existing row.
 #[derive(Debug, Clone)]
 pub struct Conflict<'a> {
-    /// The index; of the primary key when the row key itself is taken.
+    /// The violated index; the primary key if the row key itself exists.
     pub index: &'a IndexInfo,
-    /// The row that has it.
+    /// Handle of the existing row.
     pub handle: Handle,
 }
 
-/// What the store is known to have under keys: values of keys that were locked or read, `None` for missing ones.
+/// Cached values of keys that were locked or read. `None` means that the key does not exist.
 #[derive(Default)]
 struct Found {
     values: HashMap<Bytes, Option<Bytes>>,
 }
 
 impl<'a> TableWriter<'a> {
-    /// A writer within the statement's transaction, judging values under `eval`.
+    /// Creates a writer in the statement's transaction. Values are validated with `eval`.
+    ///
+    /// # Errors
+    ///
+    /// Returns `TableChanging` if the table is not writable, or fails if the transaction cannot be started.
     pub async fn new(ctx: &'a StatementContext, eval: &'a EvalContext, table: &'a TableInfo) -> Result<Self> {
         if table.access(ctx.locks) != Access::All {
             return Err(Error::TableChanging);
@@ -90,13 +94,13 @@ impl<'a> TableWriter<'a> {
         })
     }
 
-    /// Lets rows be written to these partitions only.
+    /// Restricts writes to the given partitions.
     #[must_use]
     pub fn within(self, named: Option<&'a [usize]>) -> Self {
         TableWriter { named, ..self }
     }
 
-    /// The table that a row's keys are made for: its partition, if the table has any.
+    /// Returns the physical table of a row: its partition, or the table itself.
     pub(crate) fn physical(&self, row: &[Datum]) -> Result<&'a TableInfo> {
         let (Some(router), Some(partitioning)) = (self.router, &self.table.partitioning) else {
             return Ok(self.table);
@@ -108,17 +112,31 @@ impl<'a> TableWriter<'a> {
         Ok(self.table.physical(partitioning.at(place)))
     }
 
-    /// Whether there is a partition for a row, among those that the statement is about.
+    /// Checks that the row belongs to a partition that the statement may write.
+    ///
+    /// # Errors
+    ///
+    /// Returns `NoPartitionForValue` if no partition matches, or `RowOutsidePartitions` if the partition is
+    /// not in the PARTITION clause.
     pub fn check_partition(&self, row: &[Datum]) -> Result<()> {
         self.physical(row).map(drop)
     }
 
-    /// Whether a change takes a row to another partition.
+    /// Returns whether an update moves the row to another partition.
+    ///
+    /// # Errors
+    ///
+    /// Fails if either version of the row has no writable partition.
     pub fn moves(&self, old: &[Datum], new: &[Datum]) -> Result<bool> {
         Ok(self.router.is_some() && self.physical(old)?.id != self.physical(new)?.id)
     }
 
-    /// The handle of a row that moves to another partition: a hidden row id may be taken there, as partitions change places with tables.
+    /// Returns the handle of a row after an update. A row that moves to another partition gets a new hidden
+    /// row ID, because EXCHANGE PARTITION can leave the old ID in use there.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the row has no writable partition or a row ID cannot be allocated.
     pub async fn handle_after(&self, change: &RowChange) -> Result<Handle> {
         match self.table.handle {
             HandleKind::Hidden if self.moves(&change.old, &change.new)? => {
@@ -128,17 +146,17 @@ impl<'a> TableWriter<'a> {
         }
     }
 
-    /// The table.
+    /// Returns the table being written.
     pub fn table(&self) -> &'a TableInfo {
         self.table
     }
 
-    /// What values are judged under.
+    /// Returns the evaluation context used to validate values.
     pub fn eval(&self) -> &'a EvalContext {
         self.eval
     }
 
-    /// The unique keys of a row, the row's own first.
+    /// Returns the unique keys of a row, starting with the row key.
     fn unique_keys(&self, row: &[Datum], handle: &Handle) -> Result<Vec<Bytes>> {
         let mut keys = self.unique_entries(row, handle)?;
         if self.has_row_key() {
@@ -147,7 +165,11 @@ impl<'a> TableWriter<'a> {
         Ok(keys)
     }
 
-    /// The keys of a row's entries in unique indexes.
+    /// Returns the keys of a row's distinct entries in unique indexes.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the row has no writable partition or a key cannot be encoded.
     pub fn unique_entries(&self, row: &[Datum], handle: &Handle) -> Result<Vec<Bytes>> {
         let (table, mut keys) = (self.physical(row)?, Vec::new());
         for index in self.entry_indexes().filter(|i| i.unique && i.state.is_writable()) {
@@ -161,19 +183,24 @@ impl<'a> TableWriter<'a> {
         Ok(keys)
     }
 
-    /// Whether the row's key is a primary key that users choose.
+    /// Returns whether the row key is a user-defined primary key.
     fn has_row_key(&self) -> bool {
         self.table.primary().is_some_and(|p| self.table.is_clustered(p))
     }
 
-    /// Indexes with entries of their own that writes must look after.
+    /// Returns the non-clustered indexes that writes must maintain.
     fn entry_indexes(&self) -> impl Iterator<Item = &'a IndexInfo> + use<'a> {
         let table = self.table;
         table.indexes.iter().map(|i| &**i).filter(|i| !table.is_clustered(i) && i.state.is_deletable())
     }
 
-    /// Makes sure that duplicates among these rows' unique keys will be found: locks or reads the keys, unless the store
-    /// checks at commit. `values`: also learn who has taken them (for IGNORE, REPLACE, ON DUPLICATE KEY UPDATE).
+    /// Prepares duplicate detection for these rows by locking or reading their unique keys, unless the store
+    /// checks at commit. With `fetch_values`, also fetches the conflicting rows (for IGNORE, REPLACE and ON
+    /// DUPLICATE KEY UPDATE).
+    ///
+    /// # Errors
+    ///
+    /// Fails if a key cannot be encoded, locked or read, for example on a lock wait timeout or deadlock.
     pub async fn prepare(&mut self, rows: &[(Row, Handle)], values: bool) -> Result<()> {
         self.prepare_keys(rows, values).await?;
         self.find_parents(rows.iter().map(|(row, _)| row)).await
@@ -191,7 +218,7 @@ impl<'a> TableWriter<'a> {
         if !values {
             return Ok(());
         }
-        // The rows behind taken index entries will be read or changed.
+        // The rows that own the conflicting index entries will be read or updated.
         let mut behind = Vec::new();
         for key in &keys {
             if is_index_key(key)
@@ -204,7 +231,7 @@ impl<'a> TableWriter<'a> {
         self.learn(behind, true).await
     }
 
-    /// Locks (pessimistic) or reads keys that are not known yet.
+    /// Locks (in a pessimistic transaction) or reads the keys that are not cached yet.
     pub(crate) async fn learn(&mut self, mut keys: Vec<Bytes>, values: bool) -> Result<()> {
         keys.retain(|key| !self.found.values.contains_key(key));
         keys.sort_unstable();
@@ -236,7 +263,8 @@ impl<'a> TableWriter<'a> {
         Ok(())
     }
 
-    /// What is under a key now: own writes first, then what was learnt.
+    /// Returns the current value of a key: the transaction's own write if there is one, otherwise the cached
+    /// value.
     fn current(&self, key: &Bytes) -> Option<Bytes> {
         match self.txn.own_write(key) {
             Some(own) => own,
@@ -250,7 +278,12 @@ impl<'a> TableWriter<'a> {
         index::handle_of_entry(self.table, index, key, value).map(Some)
     }
 
-    /// The first unique key of a row that another row has; only what [`TableWriter::prepare`] learnt with values.
+    /// Returns the first unique key of the row that belongs to another row. Only sees values fetched by
+    /// [`TableWriter::prepare`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if the row has no writable partition or an index entry cannot be encoded or decoded.
     pub fn conflict(&self, row: &[Datum], handle: &Handle) -> Result<Option<Conflict<'a>>> {
         let table = self.physical(row)?;
         if self.has_row_key() && self.current(&row::row_key(table.id, handle)).is_some() {
@@ -259,7 +292,7 @@ impl<'a> TableWriter<'a> {
         self.index_conflict(row, handle)
     }
 
-    /// As [`TableWriter::conflict`], leaving the row's own key out and entries that already belong to `handle`.
+    /// Like [`TableWriter::conflict`], but ignores the row key and entries that already belong to `handle`.
     fn index_conflict(&self, row: &[Datum], handle: &Handle) -> Result<Option<Conflict<'a>>> {
         let table = self.physical(row)?;
         for index in self.entry_indexes().filter(|i| i.unique && i.state.is_writable()) {
@@ -275,8 +308,12 @@ impl<'a> TableWriter<'a> {
         Ok(None)
     }
 
-    /// The row with this handle, which [`TableWriter::prepare`] has learnt or this transaction has written. It is in the same partition as
-    /// `beside`.
+    /// Returns the row with this handle in the same partition as `sibling`. The row is normally cached by
+    /// [`TableWriter::prepare`] or written by this transaction.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the row cannot be locked, read or decoded.
     pub async fn row_of(&mut self, handle: &Handle, beside: &[Datum]) -> Result<Option<Row>> {
         let key = row::row_key(self.physical(beside)?.id, handle);
         if self.txn.own_write(&key).is_none() {
@@ -288,13 +325,22 @@ impl<'a> TableWriter<'a> {
         }
     }
 
-    /// Inserts a row. `DupEntry` if a unique key is taken, as far as that is known now; `NoReferencedRow` if a parent is missing.
+    /// Inserts a row and its index entries.
+    ///
+    /// # Errors
+    ///
+    /// Returns `DupEntry` if a unique key is already known to exist, `NoReferencedRow` if a parent row is
+    /// missing, or `CheckViolated`.
     pub fn insert(&self, row: &[Datum], handle: &Handle) -> Result<()> {
         self.place(row, handle)?;
         self.check_parents(row, None)
     }
 
-    /// Whether a row meets the table's CHECK constraints.
+    /// Checks a row against the table's CHECK constraints.
+    ///
+    /// # Errors
+    ///
+    /// Returns `CheckViolated` if a constraint is false.
     pub fn check_conditions(&self, row: &[Datum]) -> Result<()> {
         match self.ctx.rules_of(self.table.id) {
             Some(rules) => rutile_catalog::table::constraint::check_conditions(self.eval, &rules.checks, row),
@@ -302,7 +348,7 @@ impl<'a> TableWriter<'a> {
         }
     }
 
-    /// Writes a new row and its entries.
+    /// Writes a new row and its index entries.
     fn place(&self, row: &[Datum], handle: &Handle) -> Result<()> {
         self.check_conditions(row)?;
         let table = self.physical(row)?;
@@ -334,10 +380,10 @@ impl<'a> TableWriter<'a> {
         }
     }
 
-    /// Writes a key that no other row may have.
+    /// Writes a key that must be unique.
     fn put_unique(&self, key: Bytes, value: Bytes, duplicate: impl FnOnce() -> Error) -> Result<()> {
         if self.found.values.get(&key).is_some_and(Option::is_some) {
-            // Taken in the store, unless this transaction has deleted it.
+            // The key exists in the store, so it is a duplicate unless this transaction has deleted it.
             if self.txn.own_write(&key) != Some(None) {
                 return Err(duplicate());
             }
@@ -348,7 +394,11 @@ impl<'a> TableWriter<'a> {
         }
     }
 
-    /// Deletes a row and its entries. What refers to it is looked after by [`TableWriter::settle`].
+    /// Deletes a row and its index entries. Referential actions are queued and applied later.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the row has no writable partition or the transaction rejects the write.
     pub fn delete(&mut self, row: &[Datum], handle: &Handle) -> Result<()> {
         self.remove(row, handle)?;
         self.references.note(row, None);
@@ -367,8 +417,12 @@ impl<'a> TableWriter<'a> {
         Ok(self.txn.delete(row::row_key(table.id, handle))?)
     }
 
-    /// Replaces a row by another version of it, which may have another primary key. Only entries that change are touched. What refers to
-    /// it is looked after by [`TableWriter::settle`].
+    /// Updates a row, possibly changing its primary key. Only index entries that change are written.
+    /// Referential actions are queued and applied later.
+    ///
+    /// # Errors
+    ///
+    /// Returns `DupEntry`, `NoReferencedRow` or `CheckViolated` if the new row violates a constraint.
     pub fn update(
         &mut self,
         old: &[Datum],
@@ -376,7 +430,7 @@ impl<'a> TableWriter<'a> {
         new: &[Datum],
         new_handle: &Handle,
     ) -> Result<()> {
-        // Before it is written: a changed row is no parent of itself.
+        // Check before writing, so that the updated row does not count as its own parent.
         self.check_parents(new, Some(old))?;
         if old_handle == new_handle && !self.moves(old, new)? {
             self.rewrite(old, new, new_handle)?;
@@ -400,7 +454,8 @@ impl<'a> TableWriter<'a> {
             let entry = index::entry(self.eval, table, index, new, handle)?;
             let moved = old_key != entry.key;
             let is_outdated = moved || self.is_restored_changed(index, old, new);
-            // What cannot be brought up to date goes: the fill would take it for another row's.
+            // Delete an entry that cannot be updated; otherwise the backfill would mistake it for another
+            // row's entry.
             if moved || is_outdated && !index.state.is_writable() {
                 self.txn.delete(old_key)?;
             }
@@ -417,7 +472,7 @@ impl<'a> TableWriter<'a> {
         Ok(self.txn.put(row::row_key(table.id, handle), row::encode_row(self.eval, self.table, new)?)?)
     }
 
-    /// The entries of a row in an index that has one for each element of an array.
+    /// Updates a row's entries in a multi-valued index, which has one entry per array element.
     fn rewrite_elements(
         &self,
         index: &IndexInfo,
@@ -448,12 +503,17 @@ impl<'a> TableWriter<'a> {
         Ok(())
     }
 
-    /// Whether an entry's key stays but the values that it keeps aside change (`'a'` to `'A'`).
+    /// Returns whether the restore data of an entry changes, which can happen without its key changing (`'a'`
+    /// to `'A'`).
     fn is_restored_changed(&self, index: &IndexInfo, old: &[Datum], new: &[Datum]) -> bool {
         index.columns.iter().any(|p| index::is_restored(self.table, p) && old[p.offset] != new[p.offset])
     }
 
-    /// Whether an update gives the row a unique key that it did not have, and the keys that it gives up.
+    /// Returns whether an update acquires a new unique key, and the unique keys that it releases.
+    ///
+    /// # Errors
+    ///
+    /// Fails if either row has no writable partition or a key cannot be encoded.
     pub fn unique_keys_moved(
         &self,
         old: &[Datum],
@@ -468,8 +528,12 @@ impl<'a> TableWriter<'a> {
         Ok((takes, before))
     }
 
-    /// Locks unique keys that rows lose: who has locked one of them has locked its row, and is waited for here, not at the
-    /// commit.
+    /// Locks the unique keys that rows release. A lock on such a key counts as a lock on its row, so the wait
+    /// must happen here rather than at commit.
+    ///
+    /// # Errors
+    ///
+    /// Fails on a lock wait timeout, a deadlock or a storage error.
     pub async fn lock_given_up(&mut self, keys: Vec<Bytes>) -> Result<()> {
         match self.txn.mode() {
             TxnMode::Pessimistic => self.learn(keys, false).await,
@@ -477,14 +541,14 @@ impl<'a> TableWriter<'a> {
         }
     }
 
-    /// From here on duplicates are looked for by [`TableWriter::prepare`]: rows that trade keys with each other cannot
-    /// wait for the commit.
+    /// Makes [`TableWriter::prepare`] check for duplicates from now on. The check cannot be deferred to
+    /// commit when rows swap keys.
     pub fn check_now(&mut self) {
         self.checked_at_commit = false;
     }
 }
 
-/// Whether the store alone finds duplicates: nobody asks before the commit.
+/// Returns whether duplicate detection is deferred to the store at commit.
 fn is_checked_at_commit(txn: &StatementTxn) -> bool {
     !txn.is_pessimistic() && !txn.is_explicit()
 }
@@ -497,8 +561,8 @@ fn index_id_of(key: &[u8]) -> Option<i64> {
     is_index_key(key).then(|| codec::decode_i64(&mut key.get(PREFIX_LEN..)?).ok()).flatten()
 }
 
-/// The error of a commit that found `key` taken: names the entry as the transaction was to write it, or, where that is not
-/// known any more, as the row that has it spells it.
+/// Builds the duplicate entry error for a commit that found `key` to exist. The message uses the value that
+/// the transaction tried to write or, if that is no longer available, the value of the existing row.
 pub async fn duplicate_of_key(
     schema: &InfoSchema,
     client: &Client,
@@ -535,7 +599,7 @@ async fn duplicate_in(
         let index = table.indexes.iter().find(|i| Some(i.id.0) == index_id_of(key));
         let Some(index) = index else { return Ok(None) };
         if index.is_multi_valued() {
-            // The entry has one element, the row all.
+            // The entry holds one array element; the message needs the whole array from the row.
             let handle = index::handle_of_entry(table, index, key, &value)?;
             if let Some(value) = own(&row::row_key(table.id, &handle)) {
                 let row = row::decode_row(eval, table, &handle, &value)?;

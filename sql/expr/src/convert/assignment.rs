@@ -1,4 +1,5 @@
-//! Into a column: assignment's conversions and their errors, which name the column and the row.
+//! Column assignment: converts a value to a column's type for INSERT and UPDATE, with errors that name the
+//! column and the row.
 
 use std::borrow::Cow;
 
@@ -20,7 +21,7 @@ use crate::types::time::duration::{DURATION_MICROS_MAX, Duration};
 use crate::types::time::parse;
 use crate::types::time::parse::DateRules;
 
-/// The column that is assigned, and which row of the statement (from 1).
+/// The column being assigned, and the 1-based row number within the statement.
 #[derive(Debug, Clone, Copy)]
 pub struct Target<'a> {
     pub column: &'a str,
@@ -61,9 +62,17 @@ impl Target<'_> {
     }
 }
 
-/// Converts a value for a column. In a strict statement ([`EvalContext::on_bad_value`]) what does not fit is an error, else the
-/// nearest value and a warning. NULL passes: NOT NULL is the caller's to check (with [`not_null`]), since defaults are its matter.
-/// A TIMESTAMP stays in the session's zone: the table layer stores `ctx.time_zone.local_to_utc(t)` and reads `utc_to_local`.
+/// Converts a value to a column's type. A value that does not fit becomes the nearest valid value with a
+/// warning, unless the statement is strict (`EvalContext::on_bad_value`).
+///
+/// NULL is passed through: the caller applies defaults and then checks NOT NULL with [`not_null`]. A
+/// TIMESTAMP stays in the session time zone; the table layer converts it with `local_to_utc` on write and
+/// `utc_to_local` on read.
+///
+/// # Errors
+///
+/// In strict mode, fails if the value is out of range, truncated or invalid. Invalid JSON and VECTOR values
+/// fail in any mode.
 pub fn assign(ctx: &EvalContext, value: Datum, from: &FieldType, target: &Target<'_>) -> Result<Datum> {
     let to = target.field_type;
     match (&value, to.family()) {
@@ -82,7 +91,11 @@ pub fn assign(ctx: &EvalContext, value: Datum, from: &FieldType, target: &Target
     }
 }
 
-/// Error 1048 for NULL in a NOT NULL column; the caller decides about defaults first.
+/// Checks the NOT NULL constraint. The caller applies defaults first.
+///
+/// # Errors
+///
+/// Returns `BadNull` (1048) for NULL in a NOT NULL column.
 pub fn not_null(value: &Datum, target: &Target<'_>) -> Result<()> {
     if value.is_null() && target.field_type.not_null {
         return Err(Error::BadNull { column: target.column.to_string() });
@@ -94,7 +107,7 @@ fn is_text(value: &Datum, from: &FieldType) -> bool {
     matches!(value, Datum::String(_)) || (matches!(value, Datum::Bytes(_)) && !from.unsigned)
 }
 
-/// [`to_text`] without a copy of what is text.
+/// Like [`to_text`], but borrows strings.
 fn text_of<'a>(value: &'a Datum, from: &FieldType) -> Cow<'a, str> {
     match value {
         Datum::String(text) => Cow::Borrowed(text),
@@ -102,7 +115,7 @@ fn text_of<'a>(value: &'a Datum, from: &FieldType) -> Cow<'a, str> {
     }
 }
 
-/// A number from any value, exact where possible, for integer and decimal columns.
+/// Converts any value to a decimal, exactly if possible, for integer and decimal columns.
 fn exact_number(
     ctx: &EvalContext,
     value: &Datum,
@@ -142,7 +155,7 @@ fn assign_int(ctx: &EvalContext, value: &Datum, from: &FieldType, target: &Targe
         Datum::UInt(v) if from.family() == Family::Int && to.unsigned && *v <= to.unsigned_max() => {
             return Ok(Datum::UInt(*v));
         }
-        // Digits alone, as files have them.
+        // Fast path for plain digit strings, as found in imported files.
         Datum::String(text) if text.len() < 19 && text.bytes().all(|byte| byte.is_ascii_digit()) => {
             match text.parse::<i64>() {
                 Ok(v) if !to.unsigned && v <= high => return Ok(Datum::Int(v)),
@@ -153,13 +166,13 @@ fn assign_int(ctx: &EvalContext, value: &Datum, from: &FieldType, target: &Targe
         _ => {}
     }
     let rounded = match value {
-        // Every digit of it counts, not only those that it is shown with.
+        // Use the exact value of the double, not its shortest decimal representation.
         Datum::Double(v) if v.abs() < 1e30 => Decimal::from_i128(number::round_half_even(*v) as i128, 0),
         Datum::Double(v) => Decimal::from_f64(*v).unwrap_or(Decimal::max(65, 0)).rescale(0),
         other => {
             let exact = exact_number(ctx, &convert::whole_seconds(ctx, other), from, target, "integer")?;
             if to.unsigned && exact.is_negative() {
-                // Even what would round to zero.
+                // This includes negative values that would round to zero.
                 ctx.bad_value(target.out_of_range())?;
                 return Ok(Datum::UInt(0));
             }
@@ -182,7 +195,8 @@ fn assign_int(ctx: &EvalContext, value: &Datum, from: &FieldType, target: &Targe
     Ok(Datum::Int(limited))
 }
 
-/// YEAR of a number: 1 to 69 are 2001 to 2069, 70 to 99 are 1970 to 1999; 0 as text is 2000.
+/// Converts a number to a YEAR. 1 to 69 map to 2001 to 2069, and 70 to 99 map to 1970 to 1999. Zero maps to
+/// 2000 if `zero_is_2000` is set, as for strings.
 #[must_use]
 pub fn year_of_number(number: i64, zero_is_2000: bool) -> Option<u64> {
     match number {
@@ -255,7 +269,7 @@ fn assign_double(ctx: &EvalContext, value: &Datum, from: &FieldType, target: &Ta
     let mut limit = if to.tp == MysqlType::Float { f64::from(f32::MAX) } else { f64::MAX };
     if to.decimals < NOT_FIXED_DECIMALS {
         let factor = 10f64.powi(i32::from(to.decimals));
-        // The fraction alone is rounded, counted from the next integer below.
+        // Round only the fractional part, measured from the floor.
         number = number.floor() + number::round_half_even((number - number.floor()) * factor) / factor;
         limit = limit.min(10f64.powi((to.flen as i32) - i32::from(to.decimals)) - 1.0 / factor);
     }
@@ -266,7 +280,7 @@ fn assign_double(ctx: &EvalContext, value: &Datum, from: &FieldType, target: &Ta
     if to.tp == MysqlType::Float {
         number = f64::from(number as f32);
         if to.decimals < NOT_FIXED_DECIMALS {
-            // FLOAT(M,D) compares and counts as the D digits that it shows.
+            // FLOAT(M,D) is compared and computed with its D displayed digits.
             number = number::format_fixed(number, to.decimals).parse().unwrap_or(number);
         }
     }
@@ -296,7 +310,7 @@ fn assign_time(ctx: &EvalContext, value: &Datum, from: &FieldType, target: &Targ
     let to = target.field_type;
     let kind = if to.tp == MysqlType::Date { "date" } else { "datetime" };
     let mut rules = DateRules::of(ctx.sql_mode);
-    // A TIMESTAMP is a moment: the calendar must have its day.
+    // A TIMESTAMP must be a real date, even with ALLOW_INVALID_DATES.
     rules.allow_invalid &= to.tp != MysqlType::Timestamp;
     let incorrect = || target.incorrect_temporal(kind, to_text(value, from));
     let refuse = |lenient: Error| -> Result<Datum> {
@@ -306,7 +320,7 @@ fn assign_time(ctx: &EvalContext, value: &Datum, from: &FieldType, target: &Targ
     match value {
         Datum::Time(v) if !rules.accept(&v.parts()) => return refuse(target.truncated()),
         text if is_text(text, from) => match parse::parse_datetime(&text_of(text, from), rules) {
-            // A day that no calendar has is out of range, what is no date at all is cut.
+            // An impossible day is reported as out of range, and a malformed string as truncated.
             None if is_date_shaped(&to_text(text, from)) => return refuse(target.out_of_range()),
             None => return refuse(target.truncated()),
             Some(parsed) => {
@@ -327,7 +341,7 @@ fn assign_time(ctx: &EvalContext, value: &Datum, from: &FieldType, target: &Targ
         },
         _ => {}
     }
-    // What is left is to convert it, quietly.
+    // Problems have been reported above, so convert without raising more warnings.
     let quiet = EvalContext { on_bad_value: OnBadValue::Warn, ..ctx.for_folding() };
     let fsp = if to.tp == MysqlType::Date { 6 } else { to.fsp() };
     let Some(time) = convert::to_time(&quiet, value, from, fsp, rules)? else {
@@ -345,7 +359,7 @@ fn assign_time(ctx: &EvalContext, value: &Datum, from: &FieldType, target: &Targ
     Ok(Datum::Time(time))
 }
 
-/// Does it read as a date but for its day of the month?
+/// Returns true if the string parses as a date when the day of the month is not validated.
 fn is_date_shaped(text: &str) -> bool {
     let lax = DateRules { no_zero_date: false, no_zero_in_date: false, allow_invalid: true };
     parse::parse_datetime(text, lax).is_some()
@@ -436,13 +450,13 @@ fn assign_string(ctx: &EvalContext, value: Datum, from: &FieldType, target: &Tar
         text = cut_text(ctx, text, target)?;
     }
     if to.tp == MysqlType::Char {
-        // CHAR is stored without its trailing spaces and shown without them.
+        // CHAR values are stored and returned without trailing spaces.
         text.truncate(text.trim_end_matches(' ').len());
     }
     Ok(Datum::String(text))
 }
 
-/// A number as text that fits its column: with an exponent, or fewer digits, where all do not.
+/// Formats a double to fit in `length` characters, using an exponent and fewer digits if necessary.
 fn short_number(number: f64, whole: String, length: usize) -> String {
     if whole.len() <= length {
         return whole;
@@ -462,7 +476,8 @@ fn is_vector(value: &Datum) -> bool {
     value.as_bytes().is_some_and(|bytes| !bytes.is_empty() && bytes.len().is_multiple_of(4))
 }
 
-/// Cuts a text to its column: TEXT counts bytes, CHAR and VARCHAR characters. Spaces that are lost are only noted.
+/// Truncates a string to the column length, in bytes for TEXT and in characters for CHAR and VARCHAR. Losing
+/// only spaces raises at most a note.
 fn cut_text(ctx: &EvalContext, mut text: String, target: &Target<'_>) -> Result<String> {
     let to = target.field_type;
     let length = to.flen as usize;
@@ -485,7 +500,7 @@ fn cut_text(ctx: &EvalContext, mut text: String, target: &Target<'_>) -> Result<
     Ok(text)
 }
 
-/// The index (ENUM) or bits (SET) of a text or number; `None` when it is no member.
+/// Returns the ENUM index or SET bits for a string or number, or `None` if it is not a member.
 #[must_use]
 pub fn to_enum(value: &Datum, from: &FieldType, to: &FieldType) -> Option<u64> {
     let elems = to.elems.as_deref().unwrap_or_default();
@@ -538,7 +553,7 @@ fn assign_enum(ctx: &EvalContext, value: &Datum, from: &FieldType, target: &Targ
     }
 }
 
-/// A document is kept whole: bad text is an error also where other bad values only warn.
+/// Assigns a JSON value. Invalid text is an error even in non-strict mode.
 fn assign_json(value: &Datum, from: &FieldType, target: &Target<'_>) -> Result<Datum> {
     let text = match value {
         Datum::String(text) if from.is_string() => text,
@@ -566,7 +581,7 @@ fn assign_json(value: &Datum, from: &FieldType, target: &Target<'_>) -> Result<D
     }
 }
 
-/// The value a NOT NULL column without default takes when strict mode is off.
+/// Returns the implicit default of a NOT NULL column that has no DEFAULT, used when strict mode is off.
 #[must_use]
 pub fn implicit_default(field_type: &FieldType) -> Datum {
     match field_type.family() {

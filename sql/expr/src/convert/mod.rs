@@ -1,4 +1,5 @@
-//! Between types, the way CAST and MySQL's implicit conversions do it: the nearest value, with a warning when it is not exact.
+//! Type conversion for CAST and implicit casts. The result is the nearest value, with a warning if it is
+//! inexact.
 
 pub mod assignment;
 
@@ -22,13 +23,13 @@ fn truncated(ctx: &EvalContext, kind: &'static str, value: String) -> Result<()>
     ctx.bad_value(Error::TruncatedWrong { kind, value })
 }
 
-/// The number that the bytes of a hexadecimal literal (or BIT) are.
+/// Interprets the bytes of a hexadecimal or bit literal as a big-endian number.
 #[must_use]
 pub fn bytes_to_u64(bytes: &[u8]) -> u64 {
     bytes.iter().rev().take(8).rev().fold(0, |n, b| n << 8 | u64::from(*b))
 }
 
-/// The number that a JSON document is, if it is one or a boolean.
+/// Returns the numeric value of a JSON number or boolean.
 fn number_of_json(value: &Datum, from: &FieldType) -> Option<Datum> {
     let Datum::Bytes(stored) = value else { return None };
     if from.tp != MysqlType::Json {
@@ -44,7 +45,7 @@ fn number_of_json(value: &Datum, from: &FieldType) -> Option<Datum> {
     }
 }
 
-/// The text in which a number is looked for: a JSON string's own.
+/// Returns the text to parse as a number. A JSON string is unquoted.
 fn number_text(value: &Datum, from: &FieldType) -> String {
     match value {
         Datum::Bytes(stored) if from.tp == MysqlType::Json => View::new(stored).to_tree().to_unquoted(),
@@ -70,7 +71,11 @@ fn duration_number(value: Duration, from: &FieldType) -> Decimal {
     Decimal::from_i128(whole, 6).rescale(from.fsp())
 }
 
-/// The value as a DOUBLE; NULL must be dealt with before.
+/// Converts to DOUBLE. The caller must handle NULL first.
+///
+/// # Errors
+///
+/// In strict DML, fails if a string is not entirely numeric.
 pub fn to_f64(ctx: &EvalContext, value: &Datum, from: &FieldType) -> Result<f64> {
     Ok(match number_of_json(value, from).as_ref().unwrap_or(value) {
         Datum::Null => 0.0,
@@ -84,7 +89,7 @@ pub fn to_f64(ctx: &EvalContext, value: &Datum, from: &FieldType) -> Result<f64>
         Datum::String(_) | Datum::Bytes(_) => {
             let text = number_text(value, from);
             let (number, used) = number::parse_f64(&text);
-            // Nothing at all counts as zero.
+            // An empty string is zero, without a warning.
             if used != Used::All && !text.trim_start().is_empty() {
                 truncated(ctx, "DOUBLE", text)?;
             }
@@ -93,7 +98,11 @@ pub fn to_f64(ctx: &EvalContext, value: &Datum, from: &FieldType) -> Result<f64>
     })
 }
 
-/// The value as a DECIMAL with the scale it has by itself.
+/// Converts to DECIMAL at the value's natural scale.
+///
+/// # Errors
+///
+/// In strict DML, fails if a string is not entirely numeric.
 pub fn to_decimal(ctx: &EvalContext, value: &Datum, from: &FieldType) -> Result<Decimal> {
     Ok(match number_of_json(value, from).as_ref().unwrap_or(value) {
         Datum::Null => Decimal::ZERO,
@@ -119,7 +128,7 @@ pub fn to_decimal(ctx: &EvalContext, value: &Datum, from: &FieldType) -> Result<
     })
 }
 
-/// A date or time without its fraction, which becomes a second if sql_mode does not cut it.
+/// Rounds a temporal value to whole seconds, or truncates it under TIME_TRUNCATE_FRACTIONAL.
 #[must_use]
 pub fn whole_seconds(ctx: &EvalContext, value: &Datum) -> Datum {
     let cut = ctx.sql_mode.contains(SqlMode::TIME_TRUNCATE_FRACTIONAL);
@@ -132,7 +141,11 @@ pub fn whole_seconds(ctx: &EvalContext, value: &Datum) -> Datum {
     }
 }
 
-/// The value as a signed integer; text is read as digits, numbers are rounded.
+/// Converts to a signed integer. Numbers are rounded, and strings are parsed as integers.
+///
+/// # Errors
+///
+/// In strict DML, fails if the value is out of range or a string is not an integer.
 pub fn to_i64(ctx: &EvalContext, value: &Datum, from: &FieldType) -> Result<i64> {
     Ok(match number_of_json(value, from).as_ref().unwrap_or(value) {
         Datum::Null => 0,
@@ -167,7 +180,11 @@ pub fn to_i64(ctx: &EvalContext, value: &Datum, from: &FieldType) -> Result<i64>
     })
 }
 
-/// The value as an unsigned integer; negative numbers wrap around as in MySQL.
+/// Converts to an unsigned integer. Negative numbers wrap around, as in MySQL.
+///
+/// # Errors
+///
+/// In strict DML, fails if the value is out of range or a string is not an integer.
 pub fn to_u64(ctx: &EvalContext, value: &Datum, from: &FieldType) -> Result<u64> {
     Ok(match value {
         Datum::Double(v) => {
@@ -192,7 +209,11 @@ pub fn to_u64(ctx: &EvalContext, value: &Datum, from: &FieldType) -> Result<u64>
     })
 }
 
-/// Is the value true, as WHERE sees it? `None` for NULL.
+/// Converts to a truth value, as in WHERE. Returns `None` for NULL.
+///
+/// # Errors
+///
+/// In strict DML, fails if a string is not entirely numeric.
 pub fn truth(ctx: &EvalContext, value: &Datum, from: &FieldType) -> Result<Option<bool>> {
     Ok(match value {
         Datum::Null => None,
@@ -205,7 +226,7 @@ pub fn truth(ctx: &EvalContext, value: &Datum, from: &FieldType) -> Result<Optio
     })
 }
 
-/// Applies sql_mode's rounding and an offset written in the text.
+/// Rounds according to `sql_mode` and applies a time zone offset given in the string.
 fn finish_time(ctx: &EvalContext, parsed: &ParsedTime, fsp: u8) -> Option<Time> {
     let cut = ctx.sql_mode.contains(SqlMode::TIME_TRUNCATE_FRACTIONAL);
     let time = parsed.round(fsp, cut)?;
@@ -215,7 +236,7 @@ fn finish_time(ctx: &EvalContext, parsed: &ParsedTime, fsp: u8) -> Option<Time> 
     }
 }
 
-/// Warns of signs between the parts of a date that go out of use.
+/// Raises a warning if a date string uses deprecated delimiters.
 pub fn note_delimiter(ctx: &EvalContext, text: &str, parsed: Option<&ParsedTime>) {
     if let Some(odd) = parsed.and_then(|parsed| parsed.odd) {
         let (code, message) = odd.warning(text, 1);
@@ -223,7 +244,11 @@ pub fn note_delimiter(ctx: &EvalContext, text: &str, parsed: Option<&ParsedTime>
     }
 }
 
-/// As [`to_time`] where only the date counts: what is wrong with a text is said of a date.
+/// Like [`to_time`], but for callers that need only the date. Warnings about strings name the type `date`.
+///
+/// # Errors
+///
+/// In strict DML, fails if the value is not a valid date.
 pub fn to_date(ctx: &EvalContext, value: &Datum, from: &FieldType, rules: DateRules) -> Result<Option<Time>> {
     if matches!(value, Datum::String(_) | Datum::Bytes(_)) && !is_number_literal(value, from) {
         let text = to_text(value, from);
@@ -238,7 +263,12 @@ pub fn to_date(ctx: &EvalContext, value: &Datum, from: &FieldType, rules: DateRu
     to_time(ctx, value, from, 6, rules)
 }
 
-/// The value as a DATE or DATETIME of `fsp` digits. `None`, after a warning, when it is none.
+/// Converts to a DATE or DATETIME with `fsp` fractional digits. Returns `None` with a warning if the value is
+/// invalid.
+///
+/// # Errors
+///
+/// In strict DML, fails if the value is invalid or truncated.
 pub fn to_time(
     ctx: &EvalContext,
     value: &Datum,
@@ -295,20 +325,24 @@ pub fn to_time(
     }
 }
 
-/// A number's fraction: microseconds and the digit behind them.
+/// Returns the fractional part of a number as microseconds and the seventh digit.
 fn fraction(number: &Decimal) -> (u32, u32) {
     let digits = number.truncate(7).rescale(7).unscaled() % Decimal::from_i128(10_000_000, 0).unscaled();
     let digits = u32::try_from(digits.abs()).unwrap_or(0);
     (digits / 10, digits % 10)
 }
 
-/// The date on which the statement started, in the session's zone.
+/// Returns the statement's start date in the session time zone.
 #[must_use]
 pub fn today(ctx: &EvalContext) -> Time {
     ctx.time_zone.from_unix_micros(ctx.now_micros).unwrap_or(Time::ZERO).to_date()
 }
 
-/// The value as a TIME of `fsp` digits. `None`, after a warning, when it is none.
+/// Converts to a TIME with `fsp` fractional digits. Returns `None` with a warning if the value is invalid.
+///
+/// # Errors
+///
+/// In strict DML, fails if the value is invalid, truncated or out of range.
 pub fn to_duration(ctx: &EvalContext, value: &Datum, from: &FieldType, fsp: u8) -> Result<Option<Duration>> {
     let cut = ctx.sql_mode.contains(SqlMode::TIME_TRUNCATE_FRACTIONAL);
     let parsed = match value {
@@ -344,7 +378,11 @@ pub fn to_duration(ctx: &EvalContext, value: &Datum, from: &FieldType, fsp: u8) 
     Ok(Some(parsed.round(fsp, cut)))
 }
 
-/// CAST: the value as `to`, NULL where MySQL gives NULL.
+/// CAST: converts a value to type `to`. The result is NULL wherever MySQL returns NULL.
+///
+/// # Errors
+///
+/// Fails on invalid JSON or FLOAT overflow, and in strict DML on any lossy conversion.
 pub fn cast(ctx: &EvalContext, value: &Datum, from: &FieldType, to: &FieldType) -> Result<Datum> {
     if value.is_null() {
         return Ok(Datum::Null);
@@ -402,13 +440,13 @@ fn cast_decimal(ctx: &EvalContext, value: &Datum, from: &FieldType, to: &FieldTy
 fn cast_time(ctx: &EvalContext, value: &Datum, from: &FieldType, to: &FieldType) -> Result<Datum> {
     let rules = DateRules::of(ctx.sql_mode);
     if let (MysqlType::Date, Datum::Duration(time)) = (to.tp, value) {
-        // What is no time of day is counted from now.
+        // A TIME outside the range of a day is added to the current time.
         let now = ctx.time_zone.from_unix_micros(ctx.now_micros).unwrap_or(Time::ZERO);
         let is_clock = (0..86_400_000_000).contains(&time.0);
         return Ok(now.add_micros(if is_clock { 0 } else { time.0 }).map(Time::to_date).into());
     }
     if to.tp == MysqlType::Date {
-        // A date is the day of the datetime: its time of day is cut, not rounded.
+        // The time of day is truncated, not rounded.
         return Ok(to_date(ctx, value, from, rules)?.map(Time::to_date).into());
     }
     Ok(to_time(ctx, value, from, to.fsp(), rules)?.into())
@@ -487,7 +525,7 @@ fn cast_string(ctx: &EvalContext, value: &Datum, from: &FieldType, to: &FieldTyp
     Ok(Datum::String(text))
 }
 
-/// Replaces what the character set cannot hold by `?`.
+/// Replaces characters that the character set cannot represent with `?`.
 #[must_use]
 pub fn convert_charset(text: String, collation: Collation) -> String {
     let charset = collation.charset();
@@ -497,7 +535,7 @@ pub fn convert_charset(text: String, collation: Collation) -> String {
     text.chars().map(|c| if charset.can_hold(c) { c } else { '?' }).collect()
 }
 
-/// The fields of a date made of numbers.
+/// Builds the `Parts` of a date.
 #[must_use]
 pub fn date_parts(year: u32, month: u32, day: u32) -> Parts {
     Parts { year, month, day, ..Parts::default() }

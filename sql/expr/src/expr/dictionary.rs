@@ -1,8 +1,9 @@
-//! Dictionary-coded columns: where a batch has few different values, each row has one byte that says which.
+//! Dictionary-encoded columns: a low-cardinality column stores a one-byte code per row.
 //!
-//! Stores keep columns so. A *coded batch* has them in the place of plain ones, and so a schema of its own. Expressions take both: a
-//! comparison of a coded column with constants is made once for each value, whatever else reads it gets it decoded. No coded batch
-//! leaves a store's plan. NULL is a value of the dictionary like any other.
+//! The column cache holds columns in this form. An encoded batch contains them in place of plain columns and
+//! therefore has its own schema. Expressions accept both forms: a comparison of an encoded column with
+//! constants is evaluated once per dictionary value, and every other use decodes the column. Encoded batches
+//! never leave a coprocessor plan. NULL is an ordinary dictionary value.
 
 use std::hash::Hash;
 use std::sync::Arc;
@@ -23,15 +24,16 @@ use crate::error::Result;
 use crate::expr::Expr;
 use crate::expr::is_total;
 
-/// A value stands for so many rows on average, or the column stays plain.
+/// Minimum average number of rows per distinct value for a column to be encoded.
 const ROWS_PER_VALUE_MIN: usize = 4;
-/// While one of so many rows is left, to compare them all costs less than to pick these out.
+/// While more than one row in this many is still selected, evaluating all rows is cheaper than filtering them
+/// first.
 const DENSE: usize = 4;
 
-/// A coded column.
+/// A dictionary-encoded column.
 pub type Coded = DictionaryArray<UInt8Type>;
 
-/// The column coded, or as it is where it has many different values.
+/// Dictionary-encodes a column, or returns it unchanged if it has too many distinct values.
 #[must_use]
 pub fn encode(array: ArrayRef) -> ArrayRef {
     let found = match array.data_type() {
@@ -49,7 +51,7 @@ pub fn encode(array: ArrayRef) -> ArrayRef {
     coded.map_or(array, |coded| Arc::new(coded))
 }
 
-/// The code of each row, and the first row of each code.
+/// Returns the code of each row and the first row of each code.
 fn codes<T: Hash + Eq>(values: impl ExactSizeIterator<Item = T>) -> Option<(Vec<u8>, Vec<u32>)> {
     let values_max = (values.len() / ROWS_PER_VALUE_MIN).min(usize::from(u8::MAX));
     let mut known = AHashMap::with_capacity(values_max + 1);
@@ -66,7 +68,11 @@ fn codes<T: Hash + Eq>(values: impl ExactSizeIterator<Item = T>) -> Option<(Vec<
     (!codes.is_empty()).then_some((codes, firsts))
 }
 
-/// The column with a value in each row.
+/// Decodes a dictionary-encoded column. A plain column is returned unchanged.
+///
+/// # Errors
+///
+/// Returns `Internal` if Arrow fails to build the array.
 pub fn decode(array: &ArrayRef) -> Result<ArrayRef> {
     match array.as_dictionary_opt::<UInt8Type>() {
         Some(coded) => Ok(take(coded.values(), coded.keys(), None)?),
@@ -74,7 +80,7 @@ pub fn decode(array: &ArrayRef) -> Result<ArrayRef> {
     }
 }
 
-/// Bytes that a column takes when it is decoded, roughly.
+/// Returns the approximate size of a column in bytes after decoding.
 #[must_use]
 pub fn plain_size(array: &ArrayRef) -> usize {
     let texts = |offsets: &[i32]| size_of_val(offsets) + (offsets[offsets.len() - 1] - offsets[0]) as usize;
@@ -89,13 +95,21 @@ pub fn plain_size(array: &ArrayRef) -> usize {
     }
 }
 
-/// A batch of columns of which some may be coded.
+/// Builds a batch from columns that may be dictionary-encoded.
+///
+/// # Errors
+///
+/// Returns `Internal` if a column does not have `rows` rows.
 pub fn batch_of(columns: Vec<ArrayRef>, rows: usize) -> Result<RecordBatch> {
     let fields = columns.iter().map(|array| Field::new("", array.data_type().clone(), true));
     crate::array::of_arrays(&Arc::new(Schema::new(fields.collect::<Vec<_>>())), columns, rows)
 }
 
-/// The batch with all columns decoded.
+/// Returns the batch with all columns decoded.
+///
+/// # Errors
+///
+/// Returns `Internal` if the decoded columns do not match `schema`.
 pub fn plain(rows: &RecordBatch, schema: &SchemaRef) -> Result<RecordBatch> {
     crate::array::of_arrays(
         schema,
@@ -104,14 +118,19 @@ pub fn plain(rows: &RecordBatch, schema: &SchemaRef) -> Result<RecordBatch> {
     )
 }
 
-/// The coded column that an expression is.
+/// Returns the dictionary-encoded column that `expr` refers to, if any.
 #[must_use]
 pub fn column<'b>(expr: &Expr, rows: &'b RecordBatch) -> Option<&'b Coded> {
     let Expr::Column { index, .. } = expr else { return None };
     rows.columns().get(*index)?.as_dictionary_opt()
 }
 
-/// Which rows pass all conditions. One that may fail or warn, or that is slow, sees only what those before it let pass.
+/// Returns a bitmap of the rows that satisfy all predicates. A predicate that is expensive or may raise an
+/// error or warning is evaluated only on the rows that passed the previous ones.
+///
+/// # Errors
+///
+/// Fails if evaluating a predicate fails.
 pub fn passing(rows: &RecordBatch, predicates: &[&Expr], ctx: &EvalContext) -> Result<BooleanBuffer> {
     let all = rows.num_rows();
     let mut passing = BooleanBuffer::new_set(all);
@@ -140,7 +159,12 @@ fn trues(truths: &BooleanArray) -> BooleanBuffer {
     truths.nulls().map_or_else(|| truths.values().clone(), |nulls| truths.values() & nulls.inner())
 }
 
-/// Some rows of some columns; the other columns keep their places, and must not be read.
+/// Filters the given columns by a selection bitmap. The other columns become placeholders and must not be
+/// read.
+///
+/// # Errors
+///
+/// Returns `Internal` if the selection does not match the batch.
 pub fn select(rows: &RecordBatch, chosen: &BooleanBuffer, columns: &[usize]) -> Result<RecordBatch> {
     if chosen.count_set_bits() == rows.num_rows() {
         return Ok(rows.clone());

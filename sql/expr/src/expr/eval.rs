@@ -1,4 +1,4 @@
-//! Evaluation over a batch of columns or over one row of datums.
+//! Expression evaluation over a record batch or a single row.
 
 use arrow::array::{Array, ArrayRef, BooleanArray, Float64Array, Int64Array, UInt64Array};
 use arrow::buffer::BooleanBuffer;
@@ -14,12 +14,13 @@ use crate::expr::is_total;
 use crate::expr::{Call, Expr, Scope, Volatility};
 use crate::types::{Datum, FieldType};
 
-/// Results of more bytes are charged to the statement, one by one: a batch of smaller ones is small.
+/// Results larger than this are charged to the statement individually. A batch of smaller results has a
+/// bounded size.
 const LARGE_BYTES: usize = 4096;
-/// Rows between two looks whether the statement was killed.
+/// Number of rows between checks of the kill flag.
 const ROWS_BETWEEN_CHECKS: usize = 64;
 
-/// Where columns come from.
+/// The input that column references are evaluated against.
 #[derive(Clone, Copy)]
 pub enum Input<'a> {
     Batch(&'a RecordBatch),
@@ -38,7 +39,7 @@ impl Input<'_> {
     }
 }
 
-/// A result: one value for all rows, or one for each.
+/// An evaluation result: a scalar shared by all rows, or an array with one value per row.
 #[derive(Debug, Clone)]
 pub enum Value {
     Scalar(Datum),
@@ -46,7 +47,11 @@ pub enum Value {
 }
 
 impl Value {
-    /// One value per row.
+    /// Converts the result to an array, repeating a scalar `rows` times.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a scalar does not match `field_type` or the array would exceed 2 GiB.
     pub fn into_array(self, field_type: &FieldType, rows: usize) -> Result<ArrayRef> {
         match self {
             Value::Array(array) => Ok(array),
@@ -54,7 +59,7 @@ impl Value {
         }
     }
 
-    /// The value, when it is the same for all rows.
+    /// Returns the value if it is a scalar.
     #[must_use]
     pub fn as_scalar(&self) -> Option<&Datum> {
         match self {
@@ -63,7 +68,7 @@ impl Value {
         }
     }
 
-    /// The value of one row.
+    /// Returns the value at `row`.
     #[must_use]
     pub fn get(&self, field_type: &FieldType, row: usize) -> Datum {
         match self {
@@ -73,14 +78,18 @@ impl Value {
     }
 }
 
-/// Reads rows of a value.
+/// Row-wise access to an evaluated argument.
 enum Rows<'a> {
     Scalar(&'a Datum),
     Array(Reader<'a>),
 }
 
 impl Expr {
-    /// Evaluates over a batch: an array of the Arrow type that belongs to the expression's type.
+    /// Evaluates the expression over a batch and returns an array of the corresponding Arrow type.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a function fails, the memory quota is exceeded or the statement is killed.
     pub fn eval(&self, ctx: &EvalContext, batch: &RecordBatch) -> Result<ArrayRef> {
         let (value, rows) = (self.eval_value(ctx, &Input::Batch(batch))?, batch.num_rows());
         if let Value::Scalar(value) = &value {
@@ -89,7 +98,11 @@ impl Expr {
         value.into_array(self.field_type(), rows)
     }
 
-    /// Evaluates as WHERE does: true, false or NULL per row.
+    /// Evaluates the expression as a predicate: true, false or NULL for each row.
+    ///
+    /// # Errors
+    ///
+    /// Fails if evaluation or the conversion to a truth value fails.
     pub fn eval_predicate(&self, ctx: &EvalContext, batch: &RecordBatch) -> Result<BooleanArray> {
         if let Some((coded, results)) = self.by_values(ctx, &Input::Batch(batch))?
             && results.null_count() == 0
@@ -106,7 +119,11 @@ impl Expr {
         truth_of(ctx, &value, self.field_type(), batch.num_rows())
     }
 
-    /// Evaluates, keeping a value that all rows share as one.
+    /// Evaluates the expression without expanding a scalar result to an array.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a function fails, or with `Internal` if a column or parameter is missing.
     pub fn eval_value(&self, ctx: &EvalContext, input: &Input<'_>) -> Result<Value> {
         match self {
             Expr::Column { index, field_type, .. } => match input {
@@ -138,7 +155,8 @@ impl Expr {
         }
     }
 
-    /// Of a comparison of a coded column with constants: the column, and the result for each value of its dictionary.
+    /// If the expression compares a dictionary-encoded column with constants, returns the column and the
+    /// result for each dictionary value.
     fn by_values<'b>(&self, ctx: &EvalContext, input: &Input<'b>) -> Result<Option<(&'b Coded, ArrayRef)>> {
         let (Expr::Call(call), Input::Batch(batch)) = (self, *input) else { return Ok(None) };
         let Some(coded) = call.args.first().and_then(|arg| dictionary::column(arg, batch)) else {
@@ -157,7 +175,7 @@ impl Expr {
     }
 }
 
-/// A parameter may come in another form than the one the plan was made for.
+/// Converts a parameter value to the type that the plan was built for.
 fn adapt_param(ctx: &EvalContext, value: &Datum, to: &FieldType) -> Result<Datum> {
     use crate::types::field_type::Family as F;
     let fits = match (value, to.family()) {
@@ -165,7 +183,7 @@ fn adapt_param(ctx: &EvalContext, value: &Datum, to: &FieldType) -> Result<Datum
         | (Datum::Double(_), F::Double)
         | (Datum::Time(_), F::Time)
         | (Datum::Duration(_), F::Duration)
-        // A document of an outer row.
+        // A JSON document from an outer row.
         | (Datum::Bytes(_), F::Json)
         | (_, F::Null) => true,
         (Datum::Int(_), F::Int) => !to.unsigned,
@@ -181,12 +199,12 @@ fn adapt_param(ctx: &EvalContext, value: &Datum, to: &FieldType) -> Result<Datum
     convert::cast(ctx, value, &type_of(value), to)
 }
 
-/// Bytes that a value has outside itself.
+/// Returns the heap size of a value in bytes.
 fn size_of(value: &Datum) -> usize {
     value.as_bytes().map_or(0, <[u8]>::len)
 }
 
-/// The type that a bare value has.
+/// Infers a field type from a value.
 #[must_use]
 pub fn type_of(value: &Datum) -> FieldType {
     use crate::types::Collation;
@@ -214,6 +232,10 @@ impl Call {
     }
 
     /// Applies the function to evaluated arguments.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the function fails, the memory quota is exceeded or the statement is killed.
     pub fn apply(&self, ctx: &EvalContext, args: &[Value], rows: usize) -> Result<Value> {
         let scope = Scope { ctx, call: self };
         let all_scalar = args.iter().all(|arg| matches!(arg, Value::Scalar(_)));
@@ -235,7 +257,8 @@ impl Call {
         }
         let value = (self.func.scalar)(scope, values)?;
         if size_of(&value) > LARGE_BYTES {
-            // Functions whose results are no longer than their arguments, or twice that, do not ask before.
+            // Functions whose result is at most twice the size of their arguments do not check the quota in
+            // advance.
             scope.ctx.memory.has_room(size_of(&value))?;
         }
         Ok(value)
@@ -276,7 +299,11 @@ impl Call {
     }
 }
 
-/// The truth of a value per row, as WHERE, AND, OR, NOT and IF see it.
+/// Converts each row to a truth value, as WHERE, AND, OR, NOT and IF do.
+///
+/// # Errors
+///
+/// Fails in strict DML if a value cannot be converted to a number without loss.
 pub fn truth_of(
     ctx: &EvalContext,
     value: &Value,
@@ -310,7 +337,8 @@ pub fn truth_of(
     (0..rows).map(|row| convert::truth(ctx, &reader.get(row), field_type)).collect()
 }
 
-/// One bit for each value. Tests go to bytes first, which the compiler does several at a time; a product gathers eight of them.
+/// Builds a bitmap with one bit per value. The test results are written as bytes first so that the loop
+/// vectorizes; a multiplication then packs eight bytes into one.
 fn bits_of<T: Copy>(values: &[T], test: impl Fn(T) -> bool) -> BooleanBuffer {
     let mut bytes = Vec::with_capacity(values.len().next_multiple_of(8));
     bytes.extend(values.iter().map(|value| u8::from(test(*value))));
@@ -321,7 +349,7 @@ fn bits_of<T: Copy>(values: &[T], test: impl Fn(T) -> bool) -> BooleanBuffer {
     BooleanBuffer::new(bits.into(), 0, values.len())
 }
 
-/// 1, 0 or NULL per row, of truths.
+/// Converts truth values to an integer array of 1, 0 and NULL.
 #[must_use]
 pub fn ints_of(truths: &BooleanArray) -> ArrayRef {
     let mut values = vec![0; truths.len()];

@@ -1,5 +1,5 @@
-//! The typed expression tree. Names, types, collations and implicit casts are settled when it is built
-//! (see `func::registry`), so that evaluation only dispatches.
+//! The typed expression tree. Names, types, collations and implicit casts are resolved when the tree is built
+//! (see `func::registry`), so evaluation only dispatches.
 
 pub mod dictionary;
 pub mod eval;
@@ -19,9 +19,9 @@ pub enum Expr {
     Column { index: usize, name: Arc<str>, field_type: FieldType },
     /// A constant.
     Literal { value: Datum, field_type: FieldType },
-    /// A parameter: its value is found in [`EvalContext::params`] and converted to the type.
+    /// A parameter. Its value is taken from `EvalContext::params` and converted to `field_type`.
     Param { index: usize, field_type: FieldType },
-    /// A function of arguments.
+    /// A function call.
     Call(Box<Call>),
 }
 
@@ -44,31 +44,31 @@ impl PartialEq for Call {
     }
 }
 
-/// When a function's result may change though its arguments do not.
+/// Describes when a function's result can change for the same arguments.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Volatility {
-    /// Never: may be folded when the plan is made.
+    /// The result never changes and can be folded at plan time.
     Immutable,
-    /// From statement to statement (NOW(), user variables, parameters): constant while a plan runs.
+    /// The result is constant within one statement execution (NOW(), user variables, parameters).
     Stable,
-    /// From row to row (RAND(), UUID(), `@a := …`).
+    /// The result can change from row to row (RAND(), UUID(), `@a := …`).
     Volatile,
 }
 
-/// What a scalar function sees besides its arguments' values.
+/// The context passed to a scalar function along with its argument values.
 pub struct Scope<'a> {
     pub ctx: &'a EvalContext,
     pub call: &'a Call,
 }
 
 impl Scope<'_> {
-    /// The type of an argument.
+    /// Returns the type of the argument at `index`.
     #[must_use]
     pub fn arg_type(&self, index: usize) -> &FieldType {
         self.call.args[index].field_type()
     }
 
-    /// The type of the result.
+    /// Returns the result type.
     #[must_use]
     pub fn ret(&self) -> &FieldType {
         &self.call.field_type
@@ -81,18 +81,18 @@ impl Scope<'_> {
     }
 }
 
-/// One row's evaluation.
+/// Evaluates a function for one row.
 pub type ScalarFn = fn(&Scope<'_>, &[Datum]) -> Result<Datum>;
-/// A whole batch's evaluation, for the cases it knows; `None` leaves the work to the scalar function.
+/// Evaluates a function for a whole batch. Returns `None` to fall back to row-by-row evaluation.
 pub type VectorFn = fn(&Scope<'_>, &[Value], usize) -> Option<Result<Value>>;
-/// Evaluation that decides itself which arguments to evaluate for which rows.
+/// Evaluates a short-circuiting function, which decides which arguments to evaluate for which rows.
 pub type LazyFn = fn(&Scope<'_>, &Input<'_>) -> Result<Value>;
 
-/// A built-in function.
+/// A built-in scalar function.
 pub struct Function {
-    /// The name, unique among all functions: how a tree is sent to another process.
+    /// Unique name, which identifies the function in serialized expressions.
     pub name: &'static str,
-    /// NULL arguments make the result NULL without a call.
+    /// If set, a NULL argument yields NULL without calling the function.
     pub null_in_null_out: bool,
     pub volatility: Volatility,
     pub scalar: ScalarFn,
@@ -101,7 +101,7 @@ pub struct Function {
 }
 
 impl Function {
-    /// An immutable function that is NULL for NULL arguments.
+    /// Defines an immutable function that returns NULL if any argument is NULL.
     #[must_use]
     pub const fn strict(name: &'static str, scalar: ScalarFn) -> Function {
         Function {
@@ -114,17 +114,19 @@ impl Function {
         }
     }
 
-    /// An immutable function that sees NULL arguments.
+    /// Defines an immutable function that handles NULL arguments itself.
     #[must_use]
     pub const fn with_nulls(name: &'static str, scalar: ScalarFn) -> Function {
         Function { null_in_null_out: false, ..Function::strict(name, scalar) }
     }
 
+    /// Adds a vectorized implementation.
     #[must_use]
     pub const fn vectorized(self, vector: VectorFn) -> Function {
         Function { vector: Some(vector), ..self }
     }
 
+    /// Adds a short-circuiting implementation.
     #[must_use]
     pub const fn lazily(self, lazy: LazyFn) -> Function {
         Function { lazy: Some(lazy), ..self }
@@ -142,27 +144,27 @@ impl std::fmt::Debug for Function {
     }
 }
 
-/// How strongly an expression insists on its collation; smaller is stronger.
+/// Collation coercibility. The operand with the lower value determines the collation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Coercibility {
-    /// COLLATE was written.
+    /// An explicit COLLATE clause.
     Explicit = 0,
     /// A column.
     Implicit = 2,
-    /// A system value: USER(), VERSION().
+    /// A system constant such as USER() or VERSION().
     SysConst = 3,
     /// A literal.
     Coercible = 4,
-    /// A number or temporal.
+    /// A numeric or temporal value.
     Numeric = 5,
     /// NULL.
     Ignorable = 6,
-    /// Texts of two collations were put together.
+    /// A concatenation of strings with different collations.
     None = 7,
 }
 
 impl Coercibility {
-    /// The word in error 1267.
+    /// Returns the name used in the message of error 1267.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -178,7 +180,7 @@ impl Coercibility {
 }
 
 impl Expr {
-    /// A column by position.
+    /// Creates a column reference by position.
     #[must_use]
     pub fn column(index: usize, name: &str, field_type: FieldType) -> Expr {
         Expr::Column { index, name: name.into(), field_type }
@@ -223,7 +225,7 @@ impl Expr {
         Expr::Literal { value, field_type }
     }
 
-    /// A binary string as written, which is no number.
+    /// Creates a binary string literal that does not act as a number in numeric context.
     #[must_use]
     pub fn binary(value: Vec<u8>) -> Expr {
         let field_type = FieldType::varchar(value.len() as u32, Collation::Binary).with_not_null(true);
@@ -233,13 +235,18 @@ impl Expr {
     /// A hexadecimal or bit literal: a binary string that acts as a number in numeric context.
     #[must_use]
     pub fn bytes(value: Vec<u8>) -> Expr {
-        // `unsigned` marks the bytes as a number where one is wanted.
+        // The `unsigned` flag marks the bytes as a number in numeric context.
         let field_type =
             FieldType::varchar(value.len() as u32, Collation::Binary).with_unsigned(true).with_not_null(true);
         Expr::Literal { value: Datum::Bytes(value), field_type }
     }
 
-    /// A number as written in SQL, without sign: `12` is BIGINT (UNSIGNED, or DECIMAL when it is too long), `1.5` DECIMAL, `1e3` DOUBLE.
+    /// Parses an unsigned numeric literal: `12` is BIGINT (BIGINT UNSIGNED or DECIMAL if too large), `1.5` is
+    /// DECIMAL and `1e3` is DOUBLE.
+    ///
+    /// # Errors
+    ///
+    /// Returns `IllegalLiteral` if the value overflows DOUBLE, or `Internal` if `text` is not a number.
     pub fn number(text: &str) -> Result<Expr> {
         if text.bytes().any(|b| matches!(b, b'e' | b'E')) {
             let value: f64 = text.parse().map_err(|_| Error::Internal(format!("not a number: {text}")))?;
@@ -274,7 +281,7 @@ impl Expr {
         }
     }
 
-    /// Arguments of a call; empty for the rest.
+    /// Returns the arguments of a call, or an empty slice for any other expression.
     #[must_use]
     pub fn args(&self) -> &[Expr] {
         match self {
@@ -283,7 +290,7 @@ impl Expr {
         }
     }
 
-    /// The function's name when it is a call.
+    /// Returns the function name if the expression is a call.
     #[must_use]
     pub fn function_name(&self) -> Option<&'static str> {
         match self {
@@ -292,20 +299,20 @@ impl Expr {
         }
     }
 
-    /// Visits the tree from the root; a child is skipped when `visit` of its parent is false.
+    /// Visits the tree in pre-order. The children of a node are skipped if `visit` returns false for it.
     pub fn visit(&self, visit: &mut dyn FnMut(&Expr) -> bool) {
         if visit(self) {
             self.args().iter().for_each(|arg| arg.visit(visit));
         }
     }
 
-    /// Levels of the tree.
+    /// Returns the depth of the tree.
     #[must_use]
     pub fn depth(&self) -> usize {
         1 + self.args().iter().map(Expr::depth).max().unwrap_or(0)
     }
 
-    /// Rebuilds the tree from the leaves.
+    /// Rewrites the tree bottom-up.
     #[must_use]
     pub fn transform(self, change: &mut dyn FnMut(Expr) -> Expr) -> Expr {
         let rebuilt = match self {
@@ -318,7 +325,7 @@ impl Expr {
         change(rebuilt)
     }
 
-    /// Replaces column positions.
+    /// Remaps column indexes.
     #[must_use]
     pub fn map_columns(self, map: &dyn Fn(usize) -> usize) -> Expr {
         self.transform(&mut |expr| match expr {
@@ -327,7 +334,7 @@ impl Expr {
         })
     }
 
-    /// Positions of the columns it reads, ascending, each once.
+    /// Returns the indexes of the referenced columns, sorted and deduplicated.
     #[must_use]
     pub fn columns(&self) -> Vec<usize> {
         let mut found = Vec::new();
@@ -342,7 +349,7 @@ impl Expr {
         found
     }
 
-    /// The strongest volatility of anything in it; parameters are stable.
+    /// Returns the highest volatility of any node in the tree. Parameters are stable.
     #[must_use]
     pub fn volatility(&self) -> Volatility {
         let mut strongest = Volatility::Immutable;
@@ -358,7 +365,8 @@ impl Expr {
         strongest
     }
 
-    /// Has it the same value for every row of one execution: no column, nothing volatile?
+    /// Returns true if the value is the same for every row of one execution, i.e. the tree has no columns and
+    /// nothing volatile.
     #[must_use]
     pub fn is_constant(&self) -> bool {
         let mut has_column = false;
@@ -369,7 +377,8 @@ impl Expr {
         !has_column && self.volatility() < Volatility::Volatile
     }
 
-    /// Evaluates what is constant, for all executions if `stable` is false and for this one if it is true. What fails is left as it is.
+    /// Folds constant subexpressions. If `stable` is true, parameters and stable functions are folded too, so
+    /// the result is valid for this execution only. Subexpressions that fail are left unchanged.
     #[must_use]
     pub fn fold(self, ctx: &EvalContext, stable: bool) -> Expr {
         let limit = if stable { Volatility::Stable } else { Volatility::Immutable };
@@ -381,7 +390,8 @@ impl Expr {
             if !all_literal || call.func.volatility > limit || call.func.name == "collate" {
                 return expr;
             }
-            // Evaluated aside: a warning must come once per execution, so what warns is not folded.
+            // Warnings must be raised on every execution, so use a separate context and do not fold
+            // expressions that warn.
             let warnings = Arc::new(crate::context::Warnings::new(1, true));
             let aside =
                 EvalContext { warnings: warnings.clone(), params: ctx.params.clone(), ..ctx.for_folding() };
@@ -395,12 +405,20 @@ impl Expr {
         })
     }
 
-    /// The value where there are no rows.
+    /// Evaluates an expression that references no columns.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a function fails or the expression references a column.
     pub fn eval_scalar(&self, ctx: &EvalContext) -> Result<Datum> {
         self.eval_row(ctx, &[])
     }
 
-    /// The value for one row.
+    /// Evaluates the expression for one row.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a function fails, or with `Internal` if a column or parameter is missing.
     pub fn eval_row(&self, ctx: &EvalContext, row: &[Datum]) -> Result<Datum> {
         match self.eval_value(ctx, &Input::Row(row))? {
             Value::Scalar(value) => Ok(value),
@@ -486,7 +504,8 @@ impl std::fmt::Display for Expr {
     }
 }
 
-/// Can evaluation neither fail nor warn, so that it may run for rows that do not need it?
+/// Returns true if evaluation can raise neither an error nor a warning, so it may also run on rows that do
+/// not need it.
 pub(crate) fn is_total(expr: &Expr) -> bool {
     let Expr::Call(call) = expr else { return true };
     let harmless = matches!(

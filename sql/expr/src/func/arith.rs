@@ -1,4 +1,4 @@
-//! `+ - * / DIV %` and unary minus.
+//! Arithmetic operators: `+ - * / DIV %` and unary minus.
 
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ use crate::types::decimal::POW10;
 use crate::types::field_type::{DECIMAL_DIGITS_MAX, DECIMAL_SCALE_MAX, Family};
 use crate::types::{Collation, Datum, Decimal, FieldType};
 
-/// This family's functions.
+/// Registry entries for the arithmetic operators.
 pub static ENTRIES: &[Entry] = &[
     Entry::custom(Function::strict("+", add).vectorized(vector), 2, 2, resolve_additive),
     Entry::custom(Function::strict("-", sub).vectorized(vector), 2, 2, resolve_additive),
@@ -43,7 +43,7 @@ fn is_double(expr: &Expr) -> bool {
     expr.field_type().family() == Family::Double
 }
 
-/// An integer argument of decimal arithmetic, as DECIMAL of its digits.
+/// Casts an integer operand of decimal arithmetic to a DECIMAL of the same precision.
 fn as_decimal(expr: Expr) -> Expr {
     if expr.field_type().family() == Family::Decimal {
         return expr;
@@ -282,7 +282,7 @@ fn neg(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     }
 }
 
-/// One side of a vectorized operation.
+/// One operand of a vectorized operation.
 enum Side<'a, T: ArrowPrimitiveType> {
     Array(&'a PrimitiveArray<T>),
     Scalar(T::Native),
@@ -308,7 +308,7 @@ fn sides<'a, T: ArrowPrimitiveType>(
     Some((side(&args[0])?, side(&args[1])?))
 }
 
-/// Applies `op` to every pair whose values are both there; `None` from `op` stops.
+/// Applies `op` element-wise. Returns `None` if `op` fails for any pair of non-NULL values.
 fn zip<T: ArrowPrimitiveType>(
     a: &Side<'_, T>,
     b: &Side<'_, T>,
@@ -341,7 +341,8 @@ fn zip<T: ArrowPrimitiveType>(
     Some((out, nulls))
 }
 
-/// Most factors fit 64 bits: their product is one instruction, and cannot overflow.
+/// Multiplies with overflow checking. Most factors fit in 64 bits, where the product is one instruction and
+/// cannot overflow.
 #[inline]
 fn product(x: i128, y: i128) -> Option<i128> {
     match (i64::try_from(x), i64::try_from(y)) {
@@ -350,7 +351,8 @@ fn product(x: i128, y: i128) -> Option<i128> {
     }
 }
 
-/// Same-type arrays of BIGINT, DOUBLE and DECIMAL up to 38 digits; overflow leaves it to the row-wise way, which words the error.
+/// Vectorized arithmetic on same-type BIGINT, DOUBLE and DECIMAL (up to 38 digits) operands. On overflow it
+/// falls back to row-by-row evaluation, which reports the error.
 fn vector(scope: &Scope<'_>, args: &[Value], _: usize) -> Option<Result<Value>> {
     if args.iter().any(|a| matches!(a, Value::Scalar(Datum::Null))) {
         return Some(Ok(Value::Scalar(Datum::Null)));
@@ -415,7 +417,7 @@ fn decimal_vector(scope: &Scope<'_>, args: &[Value]) -> Option<Result<Value>> {
     Some(array.map(Value::Array))
 }
 
-/// A decimal argument in 128 bits: most numbers of wide types fit.
+/// A decimal operand narrowed to 128 bits. Most values of wider types fit.
 enum Narrow<'a> {
     Borrowed(&'a Decimal128Array),
     Owned(Decimal128Array),
@@ -442,7 +444,7 @@ fn narrowed(value: &Value, scale: u8) -> Option<Narrow<'_>> {
         return Some(Narrow::Borrowed(array));
     }
     let wide = array.as_any().downcast_ref::<Decimal256Array>()?;
-    // What lies below a NULL need not fit.
+    // The value under a NULL slot is arbitrary and need not fit.
     let values: Option<Vec<i128>> = (0..wide.len())
         .map(|row| if wide.is_null(row) { Some(0) } else { wide.value(row).to_i128() })
         .collect();

@@ -1,6 +1,6 @@
-//! `& | ^ ~ << >>` and BIT_COUNT: on 64-bit unsigned integers, and on binary strings bit by bit.
+//! Bit operators `& | ^ ~ << >>` and BIT_COUNT, on unsigned 64-bit integers and on binary strings.
 //!
-//! Hexadecimal and bit literals are numbers here, unless a binary string stands beside them.
+//! Hexadecimal and bit literals are treated as numbers unless the other operand is a binary string.
 
 use super::registry::{self, Entry};
 use crate::context::EvalContext;
@@ -9,7 +9,7 @@ use crate::expr::{Expr, Function, Scope};
 use crate::types::field_type::Family;
 use crate::types::{Collation, Datum, FieldType};
 
-/// This family's functions.
+/// Registry entries for the bit operators.
 pub static ENTRIES: &[Entry] = &[
     Entry::custom(Function::strict("&", and), 2, 2, resolve_pair),
     Entry::custom(Function::strict("|", or), 2, 2, resolve_pair),
@@ -20,7 +20,7 @@ pub static ENTRIES: &[Entry] = &[
     Entry::custom(Function::strict("bit_count", bit_count), 1, 1, resolve_count),
 ];
 
-/// A binary string that is not a number in another form.
+/// Returns true if `expr` is a binary string other than a hexadecimal or bit literal.
 #[must_use]
 pub fn is_bytes(expr: &Expr) -> bool {
     expr.field_type().is_binary_string() && !is_number_literal(expr)

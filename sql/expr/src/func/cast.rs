@@ -1,4 +1,4 @@
-//! CAST, CONVERT, COLLATE, and the conversions that the registry inserts.
+//! CAST, CONVERT, COLLATE and the implicit conversions inserted by the registry.
 
 use std::sync::Arc;
 
@@ -18,21 +18,24 @@ use crate::types::{Charset, Collation, Datum, FieldType, MysqlType, Time};
 
 /// CAST to the call's type.
 pub static CAST: Function = Function::strict("cast", cast_whole).vectorized(cast_vector);
-/// CAST to text as written, whose result insists on its collation as a column does.
+/// An explicit CAST to a string type. The result has the coercibility of a column.
 pub static CONVERT: Function = Function::strict("convert", cast).vectorized(cast_vector);
-/// To DATETIME with zeros allowed, for functions that read parts of dates.
+/// Converts to DATETIME, allowing zero parts. Used by functions that extract date parts.
 pub static FUZZY_TIME: Function = Function::strict("fuzzy_time", fuzzy_time);
-/// The same where only the date counts.
+/// Converts to DATE, allowing zero parts.
 pub static FUZZY_DATE: Function = Function::strict("fuzzy_date", fuzzy_date);
-/// To a DATETIME or DATE without zeros, for functions that count days.
+/// Converts to DATETIME, rejecting zero parts. Used by functions that count days.
 pub static WHOLE_TIME: Function = Function::strict("whole_time", whole_time);
+/// Converts to DATE, rejecting zero parts.
 pub static WHOLE_DATE: Function = Function::strict("whole_date", whole_date);
-/// The same of a column's text beside a date: one that is no date counts as zero. A constant or a parameter that is none equals nothing.
+/// Converts a string column that is compared with a date. An invalid value becomes the zero date, whereas an
+/// invalid constant or parameter matches nothing.
 pub static STORED_TEXT_TIME: Function = Function::strict("stored_text_time", stored_text_time);
-/// COLLATE: the same text in another collation.
+/// COLLATE: changes the collation of a string.
 pub static COLLATE: Function = Function::strict("collate", cast).vectorized(cast_vector);
 
-/// This family's functions. `cast` and `collate` need more than a list of arguments: see the registry's `cast` and `collate`.
+/// Registry entries for the cast functions. `cast` and `collate` need more than an argument list; see the
+/// functions of those names in the registry.
 pub static ENTRIES: &[Entry] = &[
     Entry::custom(Function::strict("cast", cast_whole).vectorized(cast_vector), 1, 1, unresolvable),
     Entry::custom(Function::strict("collate", cast).vectorized(cast_vector), 1, 1, unresolvable),
@@ -75,7 +78,7 @@ fn resolve_using(ctx: &EvalContext, _: &'static Entry, args: Vec<Expr>) -> Resul
     Ok(super::registry::explicit_cast(arg, to))
 }
 
-/// The width of an integer's type is only for showing it: no digit is lost for that.
+/// Casts without truncating an integer to its display width.
 fn cast_whole(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     if scope.arg_type(0).family() != Family::Int || scope.ret().tp != MysqlType::Varchar {
         return cast(scope, args);
@@ -87,14 +90,14 @@ fn cast_whole(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
 fn cast(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     let (to, limit) = (scope.ret(), scope.ctx.max_allowed_packet);
     if to.tp == MysqlType::Char && to.is_binary_string() && u64::from(to.flen) > limit {
-        // BINARY(n) is filled up with zero bytes.
+        // BINARY(n) is padded with zero bytes.
         scope.ctx.bad_value(Error::ResultTooLarge { function: "cast_as_binary", limit })?;
         return Ok(Datum::Null);
     }
     convert::cast(scope.ctx, &args[0], scope.arg_type(0), scope.ret())
 }
 
-/// A text that is the zero date is none if sql_mode says so.
+/// Returns lenient date rules. A zero date given as a string is still rejected under NO_ZERO_DATE.
 fn fuzzy_rules(scope: &Scope<'_>, value: &Datum) -> DateRules {
     let no_zero_date = value.as_bytes().is_some() && scope.ctx.sql_mode.contains(SqlMode::NO_ZERO_DATE);
     DateRules { no_zero_date, ..DateRules::fuzzy() }
@@ -125,7 +128,7 @@ fn stored_text_time(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(if time.is_null() { Datum::Time(Time::ZERO) } else { time })
 }
 
-/// Exact conversions between numbers, and those that change nothing in the array.
+/// Vectorized casts: exact numeric conversions, and conversions that leave the array unchanged.
 fn cast_vector(scope: &Scope<'_>, args: &[Value], _: usize) -> Option<Result<Value>> {
     let Value::Array(array) = &args[0] else { return None };
     let (from, to) = (scope.arg_type(0), scope.ret());
@@ -168,7 +171,8 @@ fn same_text(from: &FieldType, to: &FieldType) -> bool {
     from.collation.charset() == to.collation.charset() || to.collation.charset() == Charset::Utf8mb4
 }
 
-/// No zero dates, which sql_mode may refuse.
+/// Checks for dates with zero parts, which `sql_mode` may reject. Returns true if there are none, or if the
+/// array contains NULLs.
 fn plain_dates(array: &ArrayRef) -> bool {
     let times = array.as_any().downcast_ref::<UInt64Array>();
     times.is_some_and(|times| {

@@ -1,4 +1,7 @@
-//! Which collation a call works in, and which type values of several types have in common.
+//! Collation aggregation and type aggregation: the collation that a call uses, and the common type of several
+//! values.
+//!
+//! See "Collation Coercibility in Expressions" in the MySQL manual.
 
 use crate::context::EvalContext;
 use crate::error::{Error, Result};
@@ -7,20 +10,20 @@ use crate::types::charset::printable;
 use crate::types::field_type::{Family, LENGTH_UNSPECIFIED, NOT_FIXED_DECIMALS};
 use crate::types::{Charset, Collation, Datum, FieldType, MysqlType};
 
-/// What an expression insists on when texts meet: the rules are those of MySQL's `DTCollation`.
+/// The collation and coercibility of an expression, combined by the rules of MySQL's `DTCollation`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Derivation {
     pub collation: Collation,
     pub coercibility: Coercibility,
-    /// Nothing but ASCII is in it, which every character set holds.
+    /// The value contains only ASCII, which every character set can represent.
     pub ascii: bool,
 }
 
-/// A number's or a temporal's text.
+/// Derivation of a numeric or temporal value converted to a string.
 const NUMERIC: Derivation =
     Derivation { collation: Collation::Latin1SwedishCi, coercibility: Coercibility::Numeric, ascii: true };
 
-/// Functions whose text is made of their arguments' texts.
+/// Functions whose result derives its collation from their string arguments.
 const MADE_OF_ARGUMENTS: &[&str] = &[
     "case",
     "coalesce",
@@ -55,7 +58,7 @@ const MADE_OF_ARGUMENTS: &[&str] = &[
     "upper",
 ];
 
-/// What an expression insists on.
+/// Returns the collation derivation of an expression.
 #[must_use]
 pub fn derivation(expr: &Expr) -> Derivation {
     let field_type = expr.field_type();
@@ -65,7 +68,7 @@ pub fn derivation(expr: &Expr) -> Derivation {
         Expr::Literal { value: Datum::Null, .. } => {
             Derivation { collation: Collation::Binary, coercibility: Coercibility::Ignorable, ascii: true }
         }
-        // The conversion that a call inserted means nothing by itself.
+        // An implicit cast does not affect the derivation.
         Expr::Call(call) if call.func.name == "cast" => derivation(&call.args[0]),
         _ if field_type.family() == Family::Json => Derivation {
             collation: Collation::Utf8mb4Bin,
@@ -109,7 +112,7 @@ fn of_arguments(call: &Call) -> Derivation {
     }
 }
 
-/// Can texts of the right one be brought to the left one's character set?
+/// Returns true if strings of `right` may be converted to the character set of `left`.
 fn takes(left: &Derivation, right: &Derivation) -> bool {
     let (l, r) = (left.collation.charset(), right.collation.charset());
     let equal = left.coercibility == right.coercibility;
@@ -119,12 +122,12 @@ fn takes(left: &Derivation, right: &Derivation) -> bool {
         || (right.ascii && (stronger || (equal && !left.ascii)))
 }
 
-/// What two texts agree on; `None` when they cannot.
+/// Aggregates two derivations. Returns `None` for an illegal mix of collations.
 fn merge(a: Derivation, b: Derivation) -> Option<Derivation> {
     let ascii = a.ascii && b.ascii;
     let stronger = if a.coercibility <= b.coercibility { a } else { b };
     let found = if a.collation.charset() != b.collation.charset() {
-        // A binary string wins over text of its own strength.
+        // At equal coercibility, a binary string takes precedence over a nonbinary one.
         if a.collation == Collation::Binary {
             if a.coercibility <= b.coercibility { a } else { b }
         } else if b.collation == Collation::Binary {
@@ -152,13 +155,18 @@ fn merge(a: Derivation, b: Derivation) -> Option<Derivation> {
     Some(Derivation { ascii, ..found })
 }
 
-/// The collation that string arguments agree on; the connection's when there is no text among them. Error 1267, 1270 or 1271 when they
-/// do not.
+/// Aggregates the collations of `args`. Returns the connection collation if none of them is a string.
+///
+/// # Errors
+///
+/// Returns error 1267, 1270 or 1271 for an illegal mix of collations, or 3854 if a literal cannot be
+/// converted.
 pub fn aggregate(ctx: &EvalContext, args: &[&Expr], operation: &str) -> Result<Derivation> {
     merge_all(ctx, args, operation, false)
 }
 
-/// `compares`: it is not enough that two of them agree on their character set.
+/// Aggregates all arguments. If `for_comparison` is set, a common character set is not enough; a common
+/// collation is required.
 fn merge_all(ctx: &EvalContext, args: &[&Expr], operation: &str, compares: bool) -> Result<Derivation> {
     let connection = Derivation {
         collation: ctx.connection_collation,
@@ -168,7 +176,8 @@ fn merge_all(ctx: &EvalContext, args: &[&Expr], operation: &str, compares: bool)
     let all: Vec<Derivation> = args.iter().map(|arg| derivation(arg)).collect();
     let Some((first, rest)) = all.split_first() else { return Ok(connection) };
     let mut merged = *first;
-    // Two character sets do not mix, and texts of two collations do not compare: only a COLLATE behind them can still decide.
+    // After a conflict of character sets, or of collations in a comparison, only a later explicit COLLATE can
+    // resolve the result.
     let mut undecided = false;
     for next in rest {
         merged = match merge(merged, *next) {
@@ -195,12 +204,22 @@ fn merge_all(ctx: &EvalContext, args: &[&Expr], operation: &str, compares: bool)
     Ok(merged)
 }
 
-/// As [`aggregate`], for what compares its arguments: they must agree on more than their character set.
+/// Like [`aggregate`], but for comparisons, which require a common collation and not only a common character
+/// set.
+///
+/// # Errors
+///
+/// Returns error 1267, 1270 or 1271 for an illegal mix of collations, or 3854 if a literal cannot be
+/// converted.
 pub fn aggregate_to_compare(ctx: &EvalContext, args: &[&Expr], operation: &str) -> Result<Collation> {
     Ok(merge_all(ctx, args, operation, true)?.collation)
 }
 
-/// As [`aggregate_to_compare`], for regular expressions: text and bytes do not match each other.
+/// Like [`aggregate_to_compare`], but for regular expressions, which cannot mix binary and nonbinary strings.
+///
+/// # Errors
+///
+/// Returns `CharacterSetMismatch` for such a mix, and otherwise fails like [`aggregate_to_compare`].
 pub fn aggregate_to_match(ctx: &EvalContext, args: &[&Expr], operation: &str) -> Result<Collation> {
     let is_bytes = |arg: &Expr| arg.field_type().is_binary_string();
     if let [subject, pattern, ..] = args
@@ -214,7 +233,7 @@ pub fn aggregate_to_match(ctx: &EvalContext, args: &[&Expr], operation: &str) ->
     aggregate_to_compare(ctx, args, operation)
 }
 
-/// A constant text that the common character set cannot hold is error 3854.
+/// Returns error 3854 if a string literal cannot be represented in the target character set.
 fn check_convertible(arg: &Expr, own: &Derivation, to: Collation) -> Result<()> {
     let Expr::Literal { value: Datum::String(text), .. } = arg else { return Ok(()) };
     let (from, to) = (own.collation.charset(), to.charset());
@@ -242,7 +261,11 @@ fn mix_error(all: &[Derivation], operation: &str) -> Error {
     }
 }
 
-/// The type that can hold values of all these expressions: what CASE, IF, COALESCE and UNION give.
+/// Returns the type that can hold the values of all `exprs`: the result type of CASE, IF, COALESCE and UNION.
+///
+/// # Errors
+///
+/// Fails if the collations of string values cannot be aggregated.
 pub fn common_type(ctx: &EvalContext, exprs: &[&Expr], operation: &str) -> Result<FieldType> {
     let real: Vec<&Expr> =
         exprs.iter().copied().filter(|e| e.field_type().family() != Family::Null).collect();
@@ -266,7 +289,8 @@ pub fn common_type(ctx: &EvalContext, exprs: &[&Expr], operation: &str) -> Resul
     Ok(found.with_not_null(not_null))
 }
 
-/// What CASE and its kin show may have any collation, but rows of a UNION are compared.
+/// Returns the result collation. UNION compares its rows, so it needs a common collation; CASE and similar
+/// functions do not.
 fn text_collation(ctx: &EvalContext, real: &[&Expr], operation: &str) -> Result<Collation> {
     match operation {
         "UNION" => aggregate_to_compare(ctx, real, operation),
@@ -304,7 +328,7 @@ fn common_number(real: &[&Expr]) -> FieldType {
         let flen = types.iter().map(|t| t.flen).max().unwrap_or(20);
         return FieldType::new(tp).with_unsigned(types[0].unsigned).with_flen(flen);
     }
-    // A signed and an unsigned integer meet in BIGINT as long as the unsigned one is narrower.
+    // Mixed signed and unsigned integers fit in BIGINT if the unsigned ones are narrower.
     if types.iter().all(|t| t.family() == Family::Int)
         && types.iter().filter(|t| t.unsigned).all(|t| t.tp < MysqlType::LongLong)
     {
@@ -316,7 +340,7 @@ fn common_number(real: &[&Expr]) -> FieldType {
     FieldType::decimal(whole.unwrap_or(10) + u32::from(scale), scale)
 }
 
-/// Digits of an exact number; a literal has as many as were written.
+/// Returns the precision of an exact numeric expression. For an integer literal this is its number of digits.
 #[must_use]
 pub fn precision_of(expr: &Expr) -> u32 {
     match expr {

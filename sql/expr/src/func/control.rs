@@ -1,4 +1,5 @@
-//! CASE, IF, IFNULL, COALESCE and NULLIF: a branch is evaluated only for the rows that take it.
+//! Flow control functions: CASE, IF, IFNULL, COALESCE and NULLIF. A branch is evaluated only for the rows
+//! that select it.
 
 use arrow::array::{Array, ArrayRef, BooleanArray};
 use arrow::compute;
@@ -13,7 +14,7 @@ use crate::expr::eval::{Input, Value, truth_of};
 use crate::expr::{Expr, Function, Scope};
 use crate::types::{Datum, FieldType};
 
-/// This family's functions.
+/// Registry entries for the flow control functions.
 pub static ENTRIES: &[Entry] = &[
     Entry::custom(Function::with_nulls("case", unreachable_scalar).lazily(case), 2, MANY, resolve_case),
     Entry::custom(Function::with_nulls("if", unreachable_scalar).lazily(case), 3, 3, resolve_case),
@@ -33,10 +34,10 @@ pub static ENTRIES: &[Entry] = &[
 ];
 
 fn unreachable_scalar(scope: &Scope<'_>, _: &[Datum]) -> Result<Datum> {
-    Err(Error::Internal(format!("{} is evaluated lazily", scope.call.func.name)))
+    Err(Error::Internal(format!("{} must be evaluated lazily", scope.call.func.name)))
 }
 
-/// Converts branch values to the type that they have in common.
+/// Converts the branch values to their common type.
 fn unify(
     ctx: &EvalContext,
     args: &mut [Expr],
@@ -53,11 +54,11 @@ fn unify(
             *arg = if exact { owned } else { registry::cast(owned, branch_type(&field_type)) };
         }
     }
-    // TRUE is 1 here.
+    // The result is a plain integer even if the branches are booleans.
     Ok(FieldType { boolean: false, ..field_type })
 }
 
-/// A branch keeps its own length: only the kind of value is unified.
+/// Returns the cast target for a branch. It has no length limit, so strings are not truncated.
 fn branch_type(common: &FieldType) -> FieldType {
     if common.is_string() {
         return FieldType::varchar(crate::types::field_type::LENGTH_UNSPECIFIED, common.collation);
@@ -91,15 +92,15 @@ fn resolve_nullif(ctx: &EvalContext, entry: &'static Entry, args: Vec<Expr>) -> 
     Ok(entry.call(vec![condition, Expr::null(), a], field_type, collation))
 }
 
-/// The rows of a batch that are selected.
+/// Returns the selected rows of the input batch.
 pub(super) fn filter_input(input: &Input<'_>, selected: &BooleanArray) -> Result<RecordBatch> {
     match input {
         Input::Batch(batch) => Ok(compute::filter_record_batch(batch, selected)?),
-        Input::Row(_) => Err(Error::Internal("a single row is not filtered".into())),
+        Input::Row(_) => Err(Error::Internal("cannot filter a single-row input".into())),
     }
 }
 
-/// Spreads results for the selected rows over all rows; the rest takes `filler`.
+/// Scatters the results for the selected rows back to their positions. Other rows get `filler`.
 pub(super) fn scatter(part: &BooleanArray, selected: &BooleanArray, filler: bool) -> BooleanArray {
     let mut values = part.iter();
     selected.iter().map(|s| if s == Some(true) { values.next().flatten() } else { Some(filler) }).collect()
@@ -124,7 +125,7 @@ fn case_row(scope: &Scope<'_>, input: &Input<'_>) -> Result<Value> {
     Ok(Value::Scalar(Datum::Null))
 }
 
-/// One branch: which rows take it (by row of the whole batch) and its value for those rows.
+/// The rows of the batch that select one branch, and the branch's values for them.
 struct Branch {
     rows: Vec<usize>,
     values: ArrayRef,
@@ -163,14 +164,14 @@ fn case_batch(scope: &Scope<'_>, batch: &RecordBatch) -> Result<Value> {
 fn branch_values(scope: &Scope<'_>, expr: &Expr, batch: &RecordBatch) -> Result<ArrayRef> {
     let value = expr.eval_value(scope.ctx, &Input::Batch(batch))?;
     let rows = batch.num_rows();
-    // A branch that is always NULL has no type of its own.
+    // A NULL branch has no type of its own.
     if matches!(value, Value::Scalar(Datum::Null)) || expr.field_type().tp == crate::types::MysqlType::Null {
         return Value::Scalar(Datum::Null).into_array(scope.ret(), rows);
     }
     value.into_array(scope.ret(), rows)
 }
 
-/// Puts the branches' rows back in order; rows of no branch are NULL.
+/// Interleaves the branch values in row order. Rows that select no branch are NULL.
 fn gather(field_type: &FieldType, branches: Vec<Branch>, rows: usize) -> Result<Value> {
     if let [only] = branches.as_slice()
         && only.rows.len() == rows

@@ -14,7 +14,7 @@ use crate::expr::is_total;
 use crate::expr::{Function, Scope};
 use crate::types::Datum;
 
-/// This family's functions.
+/// Registry entries for the logical operators.
 pub static ENTRIES: &[Entry] = &[
     Entry::fixed(
         Function::with_nulls("and", and).lazily(lazy_and),
@@ -55,7 +55,7 @@ fn datum(truth: Option<bool>) -> Datum {
     truth.map_or(Datum::Null, Datum::bool)
 }
 
-/// AND of all when `stop` is false, OR of all when it is true.
+/// Computes the AND of all arguments if `stop` is false, or their OR if it is true.
 fn combine(scope: &Scope<'_>, args: &[Datum], stop: bool) -> Result<Datum> {
     let mut result = Some(!stop);
     for index in 0..args.len() {
@@ -84,7 +84,8 @@ fn lazy_or(scope: &Scope<'_>, input: &Input<'_>) -> Result<Value> {
     lazy(scope, input, true)
 }
 
-/// Evaluates the arguments from left to right; those that may fail or warn only for rows that are still open.
+/// Evaluates the arguments from left to right. An argument that may fail or warn is evaluated only for rows
+/// that are still undecided.
 fn lazy(scope: &Scope<'_>, input: &Input<'_>, stop: bool) -> Result<Value> {
     let rows = input.rows();
     let mut result: Option<BooleanArray> = None;
@@ -107,7 +108,7 @@ fn lazy(scope: &Scope<'_>, input: &Input<'_>, stop: bool) -> Result<Value> {
                 let count = open.true_count();
                 let value = arg.eval_value(scope.ctx, &Input::Batch(&part))?;
                 let truths = truth_of(scope.ctx, &value, arg.field_type(), count)?;
-                // Rows that are closed take what leaves them as they are.
+                // Decided rows get the identity value, which leaves their result unchanged.
                 scatter(&truths, open, !stop)
             }
         };

@@ -1,4 +1,5 @@
-//! Mathematical functions. Integers and decimals stay exact where MySQL keeps them exact; the rest is DOUBLE.
+//! Mathematical functions. Integer and decimal results are exact where they are in MySQL; all others are
+//! DOUBLE.
 
 use std::sync::atomic::Ordering;
 
@@ -85,7 +86,7 @@ fn pi_type(_: &super::registry::Typing<'_>) -> FieldType {
     FieldType::double().with_decimals(6)
 }
 
-/// CEIL and FLOOR of a decimal are BIGINT where that holds them.
+/// Result type of CEIL and FLOOR. A decimal argument yields BIGINT if the result fits.
 fn whole(t: &super::registry::Typing<'_>) -> FieldType {
     let ft = t.args[0].field_type();
     match ft.family() {
@@ -143,7 +144,8 @@ fn floor(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     })
 }
 
-/// ROUND and TRUNCATE keep the type's family; a constant number of digits narrows a decimal's scale.
+/// Resolves ROUND and TRUNCATE, which keep the argument's type family. A constant digit count reduces the
+/// scale of a decimal.
 fn resolve_round(ctx: &EvalContext, entry: &'static Entry, args: Vec<Expr>) -> Result<Expr> {
     let mut args = args.into_iter();
     let value = registry::to_number(args.next().unwrap_or_else(Expr::null));
@@ -259,7 +261,7 @@ fn atan(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     or_null(args.get(1).map_or(y.atan(), |x| y.atan2(double(x))))
 }
 
-/// Logarithms of what has none are NULL with warning 3020.
+/// Applies a logarithm. A non-positive argument yields NULL with warning 3020.
 fn logarithm(scope: &Scope<'_>, value: f64, f: fn(f64) -> f64) -> Result<Datum> {
     if value <= 0.0 {
         scope.ctx.bad_value(Error::InvalidLogarithm)?;
@@ -295,7 +297,7 @@ fn log(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
 
 const RAND_MODULUS: u64 = 0x3FFF_FFFF;
 
-/// MySQL's generator for RAND(seed): two linear congruences.
+/// MySQL's generator for RAND(seed), based on two linear congruences.
 struct SeededRand {
     a: u64,
     b: u64,
@@ -324,7 +326,7 @@ fn rand_scalar(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     }))
 }
 
-/// One number per row; a constant seed gives one sequence through the whole statement.
+/// Generates one number per row. A constant seed yields a single sequence for the whole statement.
 fn rand_lazy(scope: &Scope<'_>, input: &Input<'_>) -> Result<Value> {
     let rows = input.rows();
     let values: Vec<f64> = match scope.call.args.first() {

@@ -1,10 +1,18 @@
-//! From a function's name and arguments to a typed call: MySQL's type inference and implicit casts.
+//! Function registry: resolves a function name and arguments to a typed call, applying MySQL's type inference
+//! and implicit casts.
 //!
-//! Names are SQL's, in lower case. Operators go by their sign: `= <=> <> < <= > >= + - * / % & | ^ << >> ~`, and by name: `and or xor
-//! not div neg is_null is_true is_false between in like regexp case cast collate`. Forms with their own syntax become plain arguments:
-//! `case(when1, then1, …, [else])`, `in(x, a, b, …)`, `like(x, pattern, [escape])`, `between(x, low, high)`;
-//! an interval's or EXTRACT's unit is a string literal: `date_add(d, n, 'DAY')`, `extract('YEAR', d)`, `timestampdiff('DAY', a, b)`;
-//! `trim(x, [what], ['BOTH' | 'LEADING' | 'TRAILING'])`; `getvar('a')`, `setvar('a', x)`.
+//! Names are the SQL names in lower case. Operators are named by their symbol (`= <=> <> < <= > >= + - * / %
+//! & | ^ << >> ~`) or by a word (`and or xor not div neg is_null is_true is_false between in like regexp case
+//! cast collate`).
+//!
+//! Special syntax is mapped to plain arguments:
+//!
+//! - `case(when1, then1, …, [else])`, `in(x, a, b, …)`, `between(x, low, high)`
+//! - `like(x, pattern, [escape])`
+//! - Time units are string literals: `date_add(d, n, 'DAY')`, `extract('YEAR', d)`, `timestampdiff('DAY', a,
+//!   b)`
+//! - `trim(x, [remstr], ['BOTH' | 'LEADING' | 'TRAILING'])`
+//! - `getvar('a')`, `setvar('a', x)`
 
 use std::collections::HashMap;
 use std::sync::OnceLock;
@@ -17,53 +25,55 @@ use crate::expr::{Call, Expr, Function};
 use crate::types::field_type::{Family, LENGTH_UNSPECIFIED};
 use crate::types::{Collation, FieldType, MysqlType};
 
-/// What a function wants an argument to be.
+/// The type that a function argument is converted to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Arg {
-    /// As it is.
+    /// No conversion.
     Any,
     /// BIGINT, signed or not.
     Int,
     /// DOUBLE.
     Real,
-    /// A number: integers, decimals and doubles stay, the rest becomes DOUBLE.
+    /// A number. Integers, decimals and doubles are unchanged; other types are converted as by [`to_number`].
     Number,
-    /// A string; strings of one call get one collation.
+    /// A string. All string arguments of a call share one collation.
     Str,
     /// DATETIME, with zeros allowed in the date.
     Time,
-    /// The same where only the date counts.
+    /// DATE, with zero parts allowed.
     Date,
-    /// As `Time` and `Date`, but a zero month or day is no date.
+    /// DATETIME; a zero month or day is invalid.
     WholeTime,
+    /// DATE; a zero month or day is invalid.
     WholeDate,
     /// TIME.
     Duration,
 }
 
-/// What the result type may depend on.
+/// The inputs of result type inference.
 pub struct Typing<'a> {
     pub ctx: &'a EvalContext,
     /// The arguments, already converted.
     pub args: &'a [Expr],
-    /// The collation that the string arguments agreed on.
+    /// The aggregated collation of the string arguments.
     pub collation: Collation,
 }
 
 /// Computes the result type.
 pub type RetFn = fn(&Typing<'_>) -> FieldType;
-/// Builds the call when conversions are not fixed per argument.
+/// Builds the call for a function whose argument conversions are not fixed.
 pub type ResolveFn = fn(&EvalContext, &'static Entry, Vec<Expr>) -> Result<Expr>;
 
-/// How the call is built.
+/// The strategy for resolving a call.
 #[derive(Clone, Copy)]
 pub enum Resolver {
-    /// Convert each argument as listed (the last kind goes for all that follow), then compute the type.
+    /// Converts each argument as listed (the last kind applies to all remaining arguments), then computes the
+    /// result type.
     Fixed(&'static [Arg], RetFn),
     Custom(ResolveFn),
 }
 
-/// One built-in function.
+/// The registry entry of a built-in function.
 pub struct Entry {
     pub function: Function,
     pub min_args: usize,
@@ -93,14 +103,14 @@ impl Entry {
         Entry { function, min_args: min, max_args: max, resolver: Resolver::Custom(resolve) }
     }
 
-    /// The call.
+    /// Builds a call of this function from already converted arguments.
     #[must_use]
     pub fn call(&'static self, args: Vec<Expr>, field_type: FieldType, collation: Collation) -> Expr {
         Expr::Call(Box::new(Call { func: &self.function, args, field_type, collation }))
     }
 }
 
-/// Every family's table.
+/// Returns the entry tables of all function families.
 fn tables() -> Vec<&'static [Entry]> {
     vec![
         super::crypto::aes::ENTRIES,
@@ -135,7 +145,7 @@ fn tables() -> Vec<&'static [Entry]> {
     ]
 }
 
-/// Other names of functions.
+/// Function aliases, as (alias, canonical name).
 const ALIASES: &[(&str, &str)] = &[
     ("!", "not"),
     ("!=", "<>"),
@@ -193,7 +203,7 @@ pub fn lookup(name: &str) -> Option<&'static Entry> {
     index().get(name).copied().or_else(|| index().get(name.to_ascii_lowercase().as_str()).copied())
 }
 
-/// The function of this very name, as an expression of another process names it.
+/// Finds a function by its exact canonical name, as used in serialized expressions.
 #[must_use]
 pub fn function(name: &str) -> Option<&'static Function> {
     use super::cast::{CAST, COLLATE, CONVERT, FUZZY_TIME};
@@ -209,13 +219,17 @@ pub fn function(name: &str) -> Option<&'static Function> {
     unlisted.into_iter().find(|f| f.name == name).or_else(listed)
 }
 
-/// Is there a built-in of this name?
+/// Returns true if a built-in function with this name exists.
 #[must_use]
 pub fn exists(name: &str) -> bool {
     lookup(name).is_some()
 }
 
 /// Builds a typed call of a built-in function or operator.
+///
+/// # Errors
+///
+/// Returns `FunctionDoesNotExist` or `WrongParamCount`, or a type or collation error for invalid arguments.
 pub fn resolve(ctx: &EvalContext, name: &str, args: Vec<Expr>) -> Result<Expr> {
     let entry = lookup(name).ok_or_else(|| Error::FunctionDoesNotExist { function: name.to_string() })?;
     if args.len() < entry.min_args || args.len() > entry.max_args {
@@ -253,7 +267,7 @@ fn resolve_fixed(
     Ok(entry.call(args, field_type, collation))
 }
 
-/// Converts an argument to what a function wants.
+/// Converts an argument to the given kind.
 #[must_use]
 pub fn convert_arg(ctx: &EvalContext, arg: Expr, kind: Arg, collation: Collation) -> Expr {
     match kind {
@@ -275,7 +289,7 @@ pub fn convert_arg(ctx: &EvalContext, arg: Expr, kind: Arg, collation: Collation
     }
 }
 
-/// CAST(expr AS field_type), left out where it would change nothing.
+/// Builds an implicit cast, omitting it if it would have no effect.
 #[must_use]
 pub fn cast(expr: Expr, to: FieldType) -> Expr {
     let from = expr.field_type();
@@ -296,7 +310,7 @@ pub fn cast(expr: Expr, to: FieldType) -> Expr {
     if same { expr } else { conversion(&super::cast::CAST, expr, to) }
 }
 
-/// CAST as written: always a call, so that lengths are applied.
+/// Builds an explicit CAST. It is never omitted, so that length limits apply.
 #[must_use]
 pub fn explicit_cast(expr: Expr, to: FieldType) -> Expr {
     let func = if to.is_string() { &super::cast::CONVERT } else { &super::cast::CAST };
@@ -309,7 +323,7 @@ pub(super) fn conversion(func: &'static Function, expr: Expr, to: FieldType) -> 
     Expr::Call(Box::new(Call { func, args: vec![expr], field_type: to, collation }))
 }
 
-/// As BIGINT; unsigned values stay unsigned.
+/// Converts to BIGINT, preserving signedness.
 #[must_use]
 pub fn to_int(expr: Expr) -> Expr {
     match expr.field_type().family() {
@@ -321,7 +335,7 @@ pub fn to_int(expr: Expr) -> Expr {
     }
 }
 
-/// As DOUBLE.
+/// Converts to DOUBLE.
 #[must_use]
 pub fn to_double(expr: Expr) -> Expr {
     match expr.field_type().family() {
@@ -330,7 +344,7 @@ pub fn to_double(expr: Expr) -> Expr {
     }
 }
 
-/// As a number: what arithmetic makes of it.
+/// Converts to the numeric type used in arithmetic.
 #[must_use]
 pub fn to_number(expr: Expr) -> Expr {
     let from = expr.field_type();
@@ -349,26 +363,28 @@ pub fn to_number(expr: Expr) -> Expr {
     }
 }
 
-/// As a string, in `collation` if given: text keeps its own otherwise, and what is no text takes the connection's.
+/// Converts to a string in `collation`. If none is given, a string keeps its collation and other types use
+/// the connection collation.
 #[must_use]
 pub fn to_string(ctx: &EvalContext, expr: Expr, collation: Option<Collation>) -> Expr {
     let from = expr.field_type();
     let mut to = crate::types::format::text_type(from, ctx.connection_collation);
     if let Some(collation) = collation {
         if collation == Collation::Binary && to.collation != collation && to.flen != LENGTH_UNSPECIFIED {
-            // Bytes are counted instead of characters.
+            // The length is now in bytes rather than characters.
             to.flen = to.flen.saturating_mul(to.collation.charset().char_bytes_max());
         }
         to = to.with_collation(collation);
     }
     if from.is_string() && from.arrow() == to.arrow() {
-        // The same bytes: the collation of the call decides, not the argument's.
+        // The representation is unchanged, and the call's collation overrides the argument's.
         return expr;
     }
     cast(expr, to)
 }
 
-/// Fractional seconds digits when a value becomes a temporal; a constant text has as many as were written.
+/// Returns the fractional seconds precision (fsp) of `expr` when converted to a temporal type. For a string
+/// literal this is its number of fractional digits.
 #[must_use]
 pub fn fsp_of(expr: &Expr) -> u8 {
     match expr {
@@ -382,7 +398,7 @@ pub fn fsp_of(expr: &Expr) -> u8 {
     }
 }
 
-/// As DATETIME, zeros in the date allowed.
+/// Converts to DATETIME, allowing zero parts in the date.
 #[must_use]
 pub fn to_fuzzy_time(expr: Expr) -> Expr {
     to_moment(expr, &super::cast::FUZZY_TIME)
@@ -397,7 +413,11 @@ fn to_moment(expr: Expr, func: &'static Function) -> Expr {
     Expr::Call(Box::new(Call { func, args: vec![expr], field_type, collation: Collation::Binary }))
 }
 
-/// `expr COLLATE collation`.
+/// Builds `expr COLLATE collation`.
+///
+/// # Errors
+///
+/// Returns `CollationCharsetMismatch` if the collation belongs to a different character set.
 pub fn collate(expr: Expr, collation: Collation) -> Result<Expr> {
     let from = expr.field_type();
     if from.has_charset() && from.collation.charset() != collation.charset() {
@@ -411,7 +431,8 @@ pub fn collate(expr: Expr, collation: Collation) -> Result<Expr> {
     Ok(Expr::Call(Box::new(Call { func, args: vec![expr], field_type: to, collation })))
 }
 
-/// What to group, join or sort by. Strings whose collation does not compare bytewise become their sort keys (binary strings); the rest stays.
+/// Returns the expression to group, join or sort by. JSON values and strings with a non-bytewise collation
+/// become binary sort keys; everything else is unchanged.
 #[must_use]
 pub fn sort_key(expr: Expr) -> Expr {
     let from = expr.field_type();
@@ -427,7 +448,11 @@ pub fn sort_key(expr: Expr) -> Expr {
     Expr::Call(Box::new(Call { func, args: vec![expr], field_type, collation }))
 }
 
-/// Builds a CASE: with an operand each WHEN is compared with it.
+/// Builds a CASE expression. If there is an operand, each WHEN value is compared with it.
+///
+/// # Errors
+///
+/// Fails if a comparison cannot be resolved or the results have an illegal mix of collations.
 pub fn case(
     ctx: &EvalContext,
     operand: Option<Expr>,
@@ -476,7 +501,7 @@ pub mod ret {
         FieldType::varchar(LENGTH_UNSPECIFIED, t.collation)
     }
 
-    /// A string of the arguments' collation, as long as the first argument at most.
+    /// A string in the arguments' collation, no longer than the first argument.
     pub fn first_string(t: &Typing<'_>) -> FieldType {
         FieldType::varchar(t.args[0].field_type().flen, t.collation)
     }
@@ -486,7 +511,7 @@ pub mod ret {
         FieldType::varchar(LENGTH_UNSPECIFIED, t.ctx.connection_collation)
     }
 
-    /// Text of the server itself.
+    /// A string in the system character set (utf8mb3).
     pub fn system_text(_: &Typing<'_>) -> FieldType {
         FieldType::varchar(LENGTH_UNSPECIFIED, crate::types::Collation::Utf8mb3GeneralCi)
     }
@@ -506,17 +531,17 @@ pub mod ret {
         FieldType::date()
     }
 
-    /// TIME with the first argument's fraction.
+    /// TIME with the first argument's fractional seconds precision.
     pub fn time(t: &Typing<'_>) -> FieldType {
         FieldType::time(t.args.first().map_or(0, |a| a.field_type().fsp()))
     }
 
-    /// DATETIME with the first argument's fraction.
+    /// DATETIME with the first argument's fractional seconds precision.
     pub fn datetime(t: &Typing<'_>) -> FieldType {
         FieldType::datetime(t.args.first().map_or(0, |a| a.field_type().fsp()))
     }
 
-    /// The first argument's number type; DOUBLE when it is none.
+    /// The first argument's numeric type, or DOUBLE if it is not numeric.
     pub fn first_number(t: &Typing<'_>) -> FieldType {
         let ft = t.args[0].field_type();
         match ft.family() {

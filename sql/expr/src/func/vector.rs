@@ -1,4 +1,4 @@
-//! VECTOR: numbers of 4 bytes one after another. Only few functions look at such values.
+//! VECTOR functions. A vector is a sequence of 4-byte floats, and only a few functions accept one.
 
 use super::registry::{Arg, Entry, Typing, ret};
 use super::string::{bytes, text};
@@ -13,7 +13,7 @@ pub(super) const ENTRIES: &[Entry] = &[
     Entry::fixed(Function::strict("vector_dim", dimensions), 1, 1, &[Arg::Any], ret::int),
 ];
 
-/// What takes a VECTOR; everything else refuses it.
+/// Functions that accept a VECTOR argument.
 const TAKES_VECTORS: &[&str] = &[
     "<=>",
     "<>",
@@ -67,7 +67,11 @@ fn ret_vector(_: &Typing<'_>) -> FieldType {
     FieldType::new(MysqlType::Vector).with_flen(VECTOR_NUMBERS_MAX * 4)
 }
 
-/// Refuses vectors where they have no meaning.
+/// Checks that `function` accepts any VECTOR values among `args`.
+///
+/// # Errors
+///
+/// Returns `WrongArguments` if it does not.
 pub fn check_args(function: &str, args: &[Expr]) -> Result<()> {
     let has_vector = args.iter().any(|arg| arg.field_type().tp == MysqlType::Vector);
     match has_vector && !TAKES_VECTORS.contains(&function) {
@@ -80,7 +84,7 @@ fn invalid(shown: &str) -> Error {
     Error::refused(6138, format!("Data cannot be converted to a valid vector: '{shown}'"))
 }
 
-/// `[1, 2.5, -3e2]`
+/// Parses the text form, such as `[1, 2.5, -3e2]`.
 fn parse(text: &str) -> Option<Vec<u8>> {
     let numbers = text.trim().strip_prefix('[')?.strip_suffix(']')?;
     let mut out = Vec::new();
@@ -114,7 +118,7 @@ fn numbers(scope: &Scope<'_>, args: &[Datum], function: &str) -> Result<Vec<f32>
     Ok(bytes.chunks_exact(4).map(|b| f32::from_le_bytes([b[0], b[1], b[2], b[3]])).collect())
 }
 
-/// Five digits behind the point, and an exponent of two at least.
+/// Formats a number with five decimal places and an exponent of at least two digits.
 fn scientific(number: f32) -> String {
     if !number.is_finite() {
         return number.to_string().to_lowercase();

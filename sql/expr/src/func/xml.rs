@@ -1,4 +1,5 @@
-//! EXTRACTVALUE and UPDATEXML. Nodes are found as MySQL finds them: lists of places, each with its number among what one parent has.
+//! EXTRACTVALUE and UPDATEXML. As in MySQL, XPath evaluates to lists of nodes, each with its position among
+//! the matches under one parent.
 
 use super::registry::Entry;
 use super::string::{output, text};
@@ -18,7 +19,7 @@ fn unreadable(message: String) -> Error {
     Error::refused(1105, message)
 }
 
-/// The expression must be known before there are rows, and its errors are told then.
+/// The XPath must be constant, and its syntax errors are reported at plan time.
 fn resolve(ctx: &EvalContext, entry: &'static Entry, args: Vec<Sql>) -> Result<Sql> {
     if !args[1].is_constant() {
         return Err(unreadable("Only constant XPATH queries are supported".to_owned()));
@@ -33,7 +34,7 @@ fn resolve(ctx: &EvalContext, entry: &'static Entry, args: Vec<Sql>) -> Result<S
     Ok(entry.call(args, field_type, collation))
 }
 
-/// A node with its number among what one parent has, and how many nodes were found with it.
+/// A matched node, its position among the matches under its parent, and the size of the node set.
 #[derive(Debug, Clone, Copy)]
 struct Found {
     node: usize,
@@ -73,7 +74,7 @@ fn extract(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     })
 }
 
-/// Replaces the one node that was found; several and none leave the text as it is.
+/// UPDATEXML: replaces the matched node. The input is returned unchanged unless exactly one node matches.
 fn update(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     let expr = parse(text(&args[1])).map_err(unreadable)?;
     let (source, new) = (text(&args[0]), text(&args[2]));
@@ -85,7 +86,7 @@ fn update(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     if node.level == 0 {
         return Ok(output(scope, new.into()));
     }
-    // An element's place is that of its name.
+    // An element's offset is that of its name, after the `<`.
     let bracket = usize::from(node.kind == Kind::Element);
     let (before, after) = (&source[..node.start - bracket], source.get(node.closed + bracket..));
     let len = before.len() + new.len() + after.unwrap_or_default().len();
@@ -161,7 +162,8 @@ impl Finder<'_> {
         }
     }
 
-    /// In the order of the document, ancestors counted from the innermost.
+    /// Evaluates the parent and ancestor axes. Results are in document order, but ancestors are numbered from
+    /// the innermost.
     fn above(&self, from: &[Found], axis: Axis, name: &str) -> Vec<Found> {
         let nodes = &self.document.nodes;
         let mut found = Vec::new();
@@ -190,7 +192,7 @@ impl Finder<'_> {
         found
     }
 
-    /// The texts directly within the nodes, each once.
+    /// Returns the text nodes that are direct children of the given nodes, without duplicates.
     fn texts(&self, found: &[Found]) -> Vec<&str> {
         let mut parents = vec![false; self.document.nodes.len()];
         found.iter().for_each(|found| parents[found.node] = true);
@@ -269,7 +271,7 @@ impl Finder<'_> {
 
     fn truth(&self, expr: &Expr, context: Option<Found>) -> bool {
         match expr {
-            // One node is true, several are not.
+            // A node set is true only if it has exactly one node.
             Expr::Nodes(nodes) => self.nodes(nodes, context).len() == 1,
             Expr::Or(a, b) => self.truth(a, context) || self.truth(b, context),
             Expr::And(a, b) => self.truth(a, context) && self.truth(b, context),
@@ -299,7 +301,7 @@ impl Finder<'_> {
         }
     }
 
-    /// Texts compare as texts, everything else as numbers.
+    /// Compares two strings by collation, and all other values numerically.
     fn compare(&self, a: Value, b: Value) -> Option<std::cmp::Ordering> {
         match (a, b) {
             (Value::Text(a), Value::Text(b)) => {

@@ -1,4 +1,5 @@
-//! Grouping in one stage, or in two: partial groups where the rows are, put together where the query is.
+//! One-phase and two-phase aggregation. The partial phase runs in the stores and the final phase in the SQL
+//! server.
 
 use std::sync::Arc;
 
@@ -15,39 +16,43 @@ use crate::func::{agg, registry};
 use crate::operator;
 use crate::physical::PhysicalExpression;
 
-/// Which half of the work an operator does.
+/// The aggregation phase that an operator performs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stage {
-    /// Rows to groups.
+    /// Aggregates rows to final results.
     Whole,
-    /// Rows to partial groups: keys, then the states of the calls.
+    /// Aggregates rows to partial results: the keys followed by the aggregate states.
     Partial,
-    /// Partial groups, of any number of partial stages, to groups.
+    /// Merges the output of any number of partial phases into final results.
     Final,
 }
 
-/// Keys and calls over an input, ready to be run in any stage.
+/// Resolved group keys and aggregate calls, which can run in any phase.
 pub struct Grouping {
     groups: PhysicalGroupBy,
-    /// What rows of one group are equal in.
+    /// Sort keys of the GROUP BY expressions.
     pub(super) keys: Vec<Expr>,
     pub(super) calls: Vec<Computed>,
     pub(super) ctx: Arc<EvalContext>,
-    /// Where each output column stands in what the operator gives: for the keys, then for the calls.
+    /// Position in the operator's output of each result column: first the keys, then the calls.
     order: Vec<usize>,
     input: SchemaRef,
 }
 
-/// What is computed for each group.
+/// An aggregate computed for each group.
 pub(super) struct Computed {
     pub function: Arc<AggregateFunctionExpr>,
     pub args: Vec<Expr>,
-    /// Only the group's first row counts.
+    /// True if only the first row of each group is used.
     pub is_first: bool,
 }
 
 impl Grouping {
-    /// Over rows of `input`.
+    /// Resolves the keys and calls against the `input` schema.
+    ///
+    /// # Errors
+    ///
+    /// Fails if an aggregate call cannot be resolved.
     pub fn new(
         group: &[Expr],
         calls: &[agg::AggregateCall],
@@ -75,7 +80,7 @@ impl Grouping {
             if key == *expr {
                 order.push(place);
             } else {
-                // Rows of one sort key show the value of one of them.
+                // A group reports the original value of one of its rows, not the sort key.
                 order.push(group.len() + calls.len() + originals.len());
                 originals.push(expr.clone());
             }
@@ -95,7 +100,11 @@ impl Grouping {
         Ok(Grouping { groups, keys, calls: built, ctx: Arc::clone(ctx), order, input: Arc::clone(input) })
     }
 
-    /// The operator of a stage over an input of rows (of partial groups, in the final stage).
+    /// Builds the DataFusion operator for a phase. The input of the final phase consists of partial results.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Internal` if DataFusion rejects the operator.
     pub fn operator(&self, stage: Stage, input: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
         let (mode, groups) = match stage {
             Stage::Whole => (AggregateMode::Single, self.groups.clone()),
@@ -108,18 +117,23 @@ impl Grouping {
         Ok(Arc::new(AggregateExec::try_new(mode, groups, calls, filters, input, schema)?))
     }
 
-    /// Where each output column (the keys, then the calls) stands in the batches of the whole or final stage.
+    /// Returns the position of each result column (keys, then calls) in the output of the complete or final
+    /// phase.
     #[must_use]
     pub fn order(&self) -> &[usize] {
         &self.order
     }
 
-    /// The schema of partial groups.
+    /// Returns the schema of the partial results.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Internal` if DataFusion rejects the operator.
     pub fn partial_schema(&self) -> Result<SchemaRef> {
         self.schema(Stage::Partial)
     }
 
-    /// The schema of what a stage gives.
+    /// Returns the output schema of a phase.
     pub(super) fn schema(&self, stage: Stage) -> Result<SchemaRef> {
         let stage = if stage == Stage::Final { Stage::Whole } else { stage };
         let nothing = operator::input(futures::stream::empty().boxed(), Arc::clone(&self.input));

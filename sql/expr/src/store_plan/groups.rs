@@ -1,7 +1,9 @@
-//! Grouping that does not hash every row. The accumulators are those of DataFusion's operator, and so are the states.
+//! Aggregation algorithms that avoid hashing every row. They use the same accumulators and states as
+//! DataFusion's operator.
 //!
-//! - Stream aggregation: rows come in the order of their keys, so that a group is complete when the next one begins.
-//! - Partial groups of coded batches ([`crate::expr::dictionary`]): rows with the same codes are one group, for which one of them is hashed.
+//! - Stream aggregation: the input is ordered by the keys, so a group is complete when the next one starts.
+//! - Partial aggregation of dictionary-encoded batches: rows with the same codes belong to the same group, so
+//!   only one of them is hashed.
 
 use std::sync::Arc;
 
@@ -24,16 +26,26 @@ use crate::memory::Reservation;
 use crate::operator::BATCH_ROWS_MAX;
 use crate::operator::Batches;
 
-/// Combinations of codes that get a place in a table.
+/// Maximum number of dictionary code combinations for the direct lookup table.
 const COMBINATIONS_MAX: usize = 4096;
 
 impl Grouping {
-    /// A stage over rows (partial groups, in the final stage) of which those with equal keys are neighbours. There must be keys.
+    /// Runs a phase as stream aggregation over input in which equal keys are adjacent. Requires at least one
+    /// key.
+    ///
+    /// # Errors
+    ///
+    /// Fails if an accumulator or the output schema cannot be created.
     pub fn streamed(self, stage: Stage, rows: Batches) -> Result<Batches> {
         Ok(run(Streamed { groups: Groups::new(self, stage)?, open: None }, rows))
     }
 
-    /// The partial stage over batches that may be coded. There must be keys.
+    /// Runs the partial phase as hash aggregation over batches that may be dictionary-encoded. Requires at
+    /// least one key.
+    ///
+    /// # Errors
+    ///
+    /// Fails if an accumulator or the output schema cannot be created.
     pub fn partial(self, rows: Batches) -> Result<Batches> {
         let firsts = self.calls.iter().filter(|call| call.is_first).flat_map(|call| &call.args);
         let (of_keys, of_firsts) = (columns_of(&self.keys), columns_of(self.keys.iter().chain(firsts)));
@@ -42,7 +54,7 @@ impl Grouping {
     }
 }
 
-/// The columns that any of the expressions reads.
+/// Returns the sorted indexes of the columns referenced by any of the expressions.
 pub(super) fn columns_of<'e>(exprs: impl IntoIterator<Item = &'e Expr>) -> Vec<usize> {
     let mut columns: Vec<usize> = exprs.into_iter().flat_map(Expr::columns).collect();
     columns.sort_unstable();
@@ -50,10 +62,10 @@ pub(super) fn columns_of<'e>(exprs: impl IntoIterator<Item = &'e Expr>) -> Vec<u
     columns
 }
 
-/// Takes rows, and gives groups now and then.
+/// An aggregation algorithm that consumes batches and emits groups incrementally.
 trait Grouper: Send + 'static {
     fn add(&mut self, rows: &RecordBatch) -> Result<Option<RecordBatch>>;
-    /// Gives all that it has.
+    /// Emits all remaining groups.
     fn finish(&mut self) -> Result<Option<RecordBatch>>;
 }
 
@@ -74,7 +86,7 @@ fn run(mut grouper: impl Grouper, rows: Batches) -> Batches {
     groups.try_flatten().boxed()
 }
 
-/// What is computed for numbered groups.
+/// The accumulators of all groups, indexed by group number.
 struct Groups {
     grouping: Grouping,
     stage: Stage,
@@ -111,7 +123,8 @@ impl Groups {
         }
     }
 
-    /// Adds rows to their groups, of which there are `total` now. `firsts` are some of these rows, among them the first of each group.
+    /// Adds rows to their groups, of which there are now `total`. `firsts` is a subset of the rows that
+    /// includes the first row of each group.
     fn add(&mut self, all: Numbered<'_>, firsts: Numbered<'_>, total: usize) -> Result<()> {
         let mut state = self.grouping.keys.len();
         for (call, accumulator) in self.grouping.calls.iter().zip(&mut self.accumulators) {
@@ -132,7 +145,7 @@ impl Groups {
         self.accumulators.iter().map(|accumulator| accumulator.size()).sum()
     }
 
-    /// Takes the first groups out, whose keys these are.
+    /// Emits the groups selected by `which`. `columns` holds their keys.
     fn emit(&mut self, mut columns: Vec<ArrayRef>, which: EmitTo) -> Result<RecordBatch> {
         for accumulator in &mut self.accumulators {
             match self.stage {
@@ -145,12 +158,12 @@ impl Groups {
     }
 }
 
-/// Rows, and the group of each.
+/// A batch and the group number of each row.
 type Numbered<'a> = (&'a RecordBatch, &'a [usize]);
 
 struct Streamed {
     groups: Groups,
-    /// The key of the last group, which the next batch may continue.
+    /// Key of the last group, which the next batch may continue.
     open: Option<Vec<ArrayRef>>,
 }
 
@@ -190,13 +203,14 @@ impl Grouper for Streamed {
 struct Hashed {
     groups: Groups,
     known: Box<dyn GroupValues>,
-    /// The columns that the keys read; and those, too, that are read of a group's first row only.
+    /// Columns read by the keys. `first_row_columns` adds those read only from the first row of a group.
     of_keys: Vec<usize>,
     of_firsts: Vec<usize>,
 }
 
 impl Hashed {
-    /// Where the keys read coded columns only: the first rows of all combinations of codes, and for each row which of these it is like.
+    /// If all key columns are dictionary-encoded, returns the first row of each code combination and the
+    /// combination number of every row.
     fn combinations(&self, rows: &RecordBatch) -> Option<(BooleanBuffer, Vec<usize>)> {
         let (mut combined, mut count) = (vec![0u16; rows.num_rows()], 1);
         for at in &self.of_keys {
@@ -236,7 +250,8 @@ impl Grouper for Hashed {
             self.known.intern(&self.groups.keys(rows)?, &mut numbers)?;
             self.groups.add((rows, &numbers), (rows, &numbers), self.known.len())?;
         }
-        // Partial groups may come any number of times; half of the memory is left to expressions.
+        // A group may be emitted more than once in the partial phase, so flush early and leave half of the
+        // quota for expressions.
         let bytes = self.groups.bytes() + self.known.size();
         let fits = bytes <= self.groups.grouping.ctx.memory.quota_bytes() / 2;
         if fits && self.groups.memory.resize(bytes).is_ok() { Ok(None) } else { self.finish() }

@@ -1,11 +1,12 @@
-//! What a store can run over its own rows: a scan, and steps over the scan's rows in order.
+//! Coprocessor plans: a scan followed by a pipeline of steps, executed by a store over its own rows. This is
+//! the counterpart of TiKV's DAG request.
 //!
-//! - [`scan`]: from stored rows and index entries to arrays of the columns asked for. The SQL layer decodes with it, too.
-//! - [`pipeline`]: the steps as DataFusion's operators; [`aggregate`]: grouping in one or two stages.
-//! - [`wire`]: plans and answers as bytes; [`wire_expr`]: expressions, types and values.
+//! - `scan`: decodes stored rows and index entries into arrays. The SQL layer uses it too.
+//! - `pipeline`: executes the steps. `aggregate`: one-phase and two-phase aggregation.
+//! - `wire`: serialization of plans and results. `wire_expr`: serialization of expressions, types and values.
 //!
-//! What is evaluated in a store is evaluated by the very code that the SQL layer uses, with the same context: sql_mode, time zone,
-//! the statement's time and parameters travel with the plan.
+//! A store evaluates expressions with the same code and context as the SQL layer: `sql_mode`, the time zone,
+//! the statement time and the parameters are sent with the plan.
 
 pub mod aggregate;
 mod groups;
@@ -20,46 +21,46 @@ use crate::expr::{Expr, Volatility};
 use crate::func::agg::AggregateCall;
 use scan::ScanSpec;
 
-/// A scan and what is done with its rows.
+/// A coprocessor plan: a scan and the steps applied to its rows.
 #[derive(Debug, Clone)]
 pub struct StorePlan {
     pub scan: Arc<ScanSpec>,
-    /// From the last key to the first.
+    /// Scan in descending key order.
     pub desc: bool,
     pub steps: Vec<Step>,
 }
 
-/// One step over rows. Columns of expressions are positions in what the step before gives.
+/// One operator of a coprocessor plan. Column references are positions in the output of the previous step.
 #[derive(Debug, Clone)]
 pub enum Step {
     /// Keeps the rows for which all conditions are true.
     Filter(Vec<Expr>),
     Project(Vec<Expr>),
-    /// Partial groups: the keys, then the states of the calls (see [`aggregate`]).
+    /// Partial aggregation. The output is the keys followed by the aggregate states (see [`aggregate`]).
     Aggregate {
         group: Vec<Expr>,
         calls: Vec<AggregateCall>,
-        /// Rows with equal keys are neighbours.
+        /// The input is ordered by the keys, so stream aggregation can be used.
         streams: bool,
     },
-    /// The first so many rows in an order; each key with whether it is descending.
+    /// The first `limit` rows in sort order. Each key has a descending flag.
     TopN {
         keys: Vec<(Expr, bool)>,
         limit: usize,
     },
     Limit(usize),
-    /// Keeps each row with this chance.
+    /// Bernoulli sampling: keeps each row with this probability.
     Sample(f64),
 }
 
 impl Step {
-    /// Whether rows are kept back until the input ends.
+    /// Returns true if the step buffers rows until its input ends.
     #[must_use]
     pub fn collects(&self) -> bool {
         matches!(self, Step::Aggregate { streams: false, .. } | Step::TopN { .. })
     }
 
-    /// All that it evaluates.
+    /// Returns all expressions that the step evaluates.
     #[must_use]
     pub fn exprs(&self) -> Vec<&Expr> {
         match self {
@@ -72,7 +73,7 @@ impl Step {
         }
     }
 
-    /// The columns of its input that it needs; `None` where it hands all of them on.
+    /// Returns the input columns that the step reads, or `None` if it passes all columns through.
     #[must_use]
     pub fn needs(&self) -> Option<Vec<usize>> {
         matches!(self, Step::Project(_) | Step::Aggregate { .. }).then(|| groups::columns_of(self.exprs()))
@@ -80,7 +81,7 @@ impl Step {
 }
 
 impl StorePlan {
-    /// Whether it gives the same over the same rows all day long.
+    /// Returns true if the plan always produces the same result for the same rows.
     #[must_use]
     pub fn is_repeatable(&self) -> bool {
         let mut is = !self.steps.iter().any(|step| matches!(step, Step::Sample(_)));
@@ -94,7 +95,7 @@ impl StorePlan {
     }
 }
 
-/// Constant functions that look at what only the SQL server knows: the session, or the statements before.
+/// Stable functions that read session state, which only the SQL server has.
 const OF_THE_SESSION: [&str; 12] = [
     "aes_decrypt",
     "aes_encrypt",
@@ -110,11 +111,11 @@ const OF_THE_SESSION: [&str; 12] = [
     "mysql_query_attribute_string",
 ];
 
-/// The deepest tree that a store takes: its threads have small stacks.
+/// Maximum depth of a pushed-down expression. Store threads have small stacks.
 pub const DEPTH_MAX: usize = 100;
 
-/// Whether a store can evaluate the expression: it is not too deep, changes nothing, is the same for every evaluation, and looks at nothing of the
-/// session that does not travel with the plan.
+/// Returns true if the expression can be pushed down: it is not too deep, is not volatile and reads no
+/// session state other than that sent with the plan.
 #[must_use]
 pub fn can_run_in_store(expr: &Expr) -> bool {
     let mut can = true;
@@ -128,10 +129,11 @@ pub fn can_run_in_store(expr: &Expr) -> bool {
     can && expr.depth() <= DEPTH_MAX
 }
 
-/// Whether stores can make partial groups of the call, which are put together afterwards.
+/// Returns true if the partial phase of the aggregate can be pushed down.
 #[must_use]
 pub fn can_group_in_store(call: &AggregateCall) -> bool {
-    // The states of DISTINCT, GROUP_CONCAT and the JSON aggregates hold all values: nothing would be saved.
+    // The states of DISTINCT, GROUP_CONCAT and the JSON aggregates hold all values, so pushdown would save
+    // nothing.
     !call.distinct
         && !["group_concat", "json_arrayagg", "json_objectagg"]
             .iter()

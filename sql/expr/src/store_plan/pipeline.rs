@@ -1,4 +1,4 @@
-//! The steps of a plan over a stream of rows.
+//! Executes the steps of a coprocessor plan over a stream of batches.
 
 use std::sync::Arc;
 
@@ -24,16 +24,20 @@ use crate::operator;
 use crate::operator::Batches;
 use crate::physical::PhysicalExpression;
 
-/// The schema of computed columns.
+/// Returns the output schema of a projection.
 #[must_use]
 pub fn project_schema(exprs: &[Expr]) -> SchemaRef {
     let field = |(i, expr): (usize, &Expr)| Field::new(format!("c{i}"), expr.field_type().arrow(), true);
     Arc::new(Schema::new(exprs.iter().enumerate().map(field).collect::<Vec<_>>()))
 }
 
-/// The rows that come out of the steps, and their schema. Nothing runs until the stream is polled.
+/// Applies the steps and returns the output stream and its schema. Nothing runs until the stream is polled.
 ///
-/// The rows that go in may be coded, and need have only the columns that the first step needs.
+/// The input may be dictionary-encoded, and only needs to contain the columns that the first step reads.
+///
+/// # Errors
+///
+/// Fails if an aggregate cannot be resolved or an operator cannot be built.
 pub fn run(
     steps: &[Step],
     mut rows: Batches,
@@ -75,7 +79,7 @@ fn add(
             (if *streams { grouping.streamed(Stage::Partial, rows) } else { grouping.partial(rows) }?, schema)
         }
         Step::Aggregate { calls, .. } => {
-            // DataFusion's operator takes plain columns.
+            // DataFusion's operator needs decoded columns.
             let needed = step.needs().unwrap_or_default();
             let place = |at| needed.binary_search(&at).unwrap_or(at);
             let mut calls = calls.clone();

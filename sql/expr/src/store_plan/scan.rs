@@ -1,8 +1,13 @@
-//! Stored pairs to arrays of the columns asked for.
+//! Decodes stored key-value pairs into Arrow arrays of the requested columns.
 //!
-//! Row keys are `t ‖ table (8 B) ‖ _r ‖ handle`, index keys `t ‖ table (8 B) ‖ _i ‖ index (8 B) ‖ parts [‖ handle]`; an index
-//! value is `flags ‖ [handle length (2 B) ‖ handle] ‖ restore`, where `restore` is a row (see [`crate::row`]) of the parts that the
-//! key does not give back.
+//! ```text
+//! row key      t ‖ table (8 B) ‖ _r ‖ handle
+//! index key    t ‖ table (8 B) ‖ _i ‖ index (8 B) ‖ parts [‖ handle]
+//! index value  flags ‖ [handle length (2 B) ‖ handle] ‖ restore
+//! ```
+//!
+//! `restore` is an encoded row (see the `row` module) holding the key parts that cannot be decoded from the
+//! key.
 
 use std::sync::Arc;
 
@@ -18,39 +23,39 @@ use crate::index_key::{self, KeyPart};
 use crate::row::{Cell, RowView, push_bytes};
 use crate::types::{Datum, FieldType, MysqlType, Time};
 
-/// `t`, the table's id, `_r` or `_i`.
+/// Length of the key prefix: `t`, the table id, and `_r` or `_i`.
 pub const PREFIX_LEN: usize = 1 + 8 + 2;
-/// Between the table's id and a handle.
+/// Separator between the table id and the handle in a row key.
 pub const ROW_MARK: &[u8; 2] = b"_r";
-/// Bytes of an index's id behind the prefix.
+/// Length of the index id that follows the prefix.
 pub const INDEX_ID_LEN: usize = 8;
-/// In the flags of an index value: the handle follows.
+/// Index value flag: the value contains the handle.
 pub const HAS_HANDLE: u8 = 1;
 
 const SIGN: u64 = 1 << 63;
 
-/// What to read of each pair.
+/// Describes the source of a scan and the columns to decode.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ScanSpec {
     pub source: ScanSource,
-    /// The output's columns.
+    /// Output columns.
     pub columns: Vec<ScanColumn>,
 }
 
-/// What the pairs are.
+/// The kind of key-value pairs that a scan reads.
 #[derive(Debug, Clone, PartialEq)]
 pub enum ScanSource {
     Rows,
-    /// Entries of an index with these parts.
+    /// Index entries with these key parts.
     Entries(Vec<IndexPart>),
 }
 
-/// A column of an index.
+/// One key part of the scanned index.
 #[derive(Debug, Clone, PartialEq)]
 pub struct IndexPart {
     pub column_id: i64,
     pub field_type: FieldType,
-    /// Only so many characters are in the index.
+    /// Length of the indexed prefix in characters.
     pub prefix_len: Option<u32>,
     pub descending: bool,
 }
@@ -61,7 +66,7 @@ impl IndexPart {
     }
 }
 
-/// An output column and where it is found.
+/// An output column and its source.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ScanColumn {
     pub field_type: FieldType,
@@ -69,7 +74,7 @@ pub struct ScanColumn {
 }
 
 impl ScanColumn {
-    /// Stored values as the session sees them: TIMESTAMPs are in its zone.
+    /// Converts stored values to their session representation: TIMESTAMPs move to the session time zone.
     #[must_use]
     pub fn in_session(&self, array: ArrayRef, ctx: &EvalContext) -> ArrayRef {
         match self.field_type.tp {
@@ -79,21 +84,21 @@ impl ScanColumn {
     }
 }
 
-/// Where a column's values are.
+/// The source of a scan column's values.
 #[derive(Debug, Clone, PartialEq)]
 pub enum ColumnFrom {
-    /// In the row, under a column id; `missing` is what rows from before the column existed read as.
+    /// A column of the row value. `missing` is the default for rows written before the column was added.
     Stored { id: i64, missing: Datum },
     /// The integer handle.
     Handle,
-    /// A part of the index.
+    /// The index key part at this position.
     Part(usize),
-    /// The row's whole key, as bytes; of an entry, that of the row it points to.
+    /// The encoded row key. For an index entry, the key of the row that it points to.
     RowKey,
 }
 
 impl ScanSpec {
-    /// The schema of the output.
+    /// Returns the output schema.
     #[must_use]
     pub fn arrow(&self) -> SchemaRef {
         let field =
@@ -101,7 +106,11 @@ impl ScanSpec {
         Arc::new(Schema::new(self.columns.iter().enumerate().map(field).collect::<Vec<_>>()))
     }
 
-    /// Refuses what no decoder could follow.
+    /// Checks that every column can be decoded from the scan's source.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Internal` for the first column that cannot.
     pub fn check(&self) -> Result<()> {
         let parts = match &self.source {
             ScanSource::Rows => 0,
@@ -117,45 +126,45 @@ impl ScanSpec {
                 _ => false,
             };
             if !fits {
-                return Err(Error::Internal(format!("a scan cannot give {column:?}")));
+                return Err(Error::Internal(format!("scan cannot produce {column:?}")));
             }
         }
         Ok(())
     }
 }
 
-/// Decodes some columns of a scan's pairs.
+/// Decodes selected columns of a scan's key-value pairs.
 pub struct ScanDecoder {
     spec: Arc<ScanSpec>,
     ctx: Arc<EvalContext>,
-    /// The columns decoded: positions in the spec's list.
+    /// Indexes into `spec.columns` of the columns to decode.
     selected: Vec<usize>,
     builders: Vec<ColumnBuilder>,
-    /// Where each column was found in the row before.
+    /// Position of each column in the previous row.
     hints: Vec<usize>,
-    /// The builders that each part of an index fills.
+    /// For each index key part, the builders that it fills.
     part_places: Vec<SmallVec<[usize; 2]>>,
-    /// So many parts are looked at.
+    /// Number of leading key parts that must be parsed.
     parts_read: usize,
-    /// The builders that the handle or the row's key fills.
+    /// Builders filled from the handle or the row key.
     handles: SmallVec<[usize; 2]>,
     rows: usize,
     capacity: usize,
-    /// The builders have given their buffers away.
+    /// The builders' buffers were taken by `finish` and must be reallocated.
     emptied: bool,
-    /// How long the values of each column were together in the batch before.
+    /// Total string bytes of each column in the previous batch.
     value_bytes: Vec<usize>,
 }
 
 impl ScanDecoder {
-    /// A decoder of all columns, for about `capacity` rows at a time.
+    /// Creates a decoder for all columns, sized for about `capacity` rows per batch.
     #[must_use]
     pub fn new(spec: Arc<ScanSpec>, ctx: Arc<EvalContext>, capacity: usize) -> ScanDecoder {
         let selected = (0..spec.columns.len()).collect();
         ScanDecoder::of_columns(spec, selected, ctx, capacity)
     }
 
-    /// A decoder of some of the columns.
+    /// Creates a decoder for the `selected` columns.
     #[must_use]
     pub fn of_columns(
         spec: Arc<ScanSpec>,
@@ -200,7 +209,7 @@ impl ScanDecoder {
         }
     }
 
-    /// Whether the pairs' keys are looked at.
+    /// Returns true if decoding reads the keys.
     #[must_use]
     pub fn needs_key(&self) -> bool {
         match self.spec.source {
@@ -209,7 +218,7 @@ impl ScanDecoder {
         }
     }
 
-    /// Whether the pairs' values are looked at.
+    /// Returns true if decoding reads the values.
     #[must_use]
     pub fn needs_value(&self) -> bool {
         let is_stored = |at: &usize| matches!(self.spec.columns[*at].from, ColumnFrom::Stored { .. });
@@ -219,7 +228,11 @@ impl ScanDecoder {
         }
     }
 
-    /// Appends a pair; parts that are not needed may be empty.
+    /// Decodes and appends one pair. A key or value that is not needed may be empty.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Corrupt` if the key or value is malformed.
     pub fn push(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
         self.rows += 1;
         if self.emptied {
@@ -257,20 +270,20 @@ impl ScanDecoder {
                     ColumnBuilder::Bytes(b) => b.append_value(key),
                     other => other.push(&Datum::Bytes(key.to_vec()))?,
                 },
-                ColumnFrom::Part(_) => return Err(corrupt("an index column in a row")),
+                ColumnFrom::Part(_) => return Err(corrupt("index column requested from a table row")),
             }
         }
         Ok(())
     }
 
     fn push_entry(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
-        let ScanSource::Entries(parts) = &self.spec.source else { return Err(corrupt("no entry")) };
+        let ScanSource::Entries(parts) = &self.spec.source else { return Err(corrupt("not an index scan")) };
         if self.selected.is_empty() {
             return Ok(());
         }
         let (stored_handle, restore) = split_value(value)?;
         let mut rest = key.get(PREFIX_LEN + INDEX_ID_LEN..).ok_or_else(|| corrupt("index key length"))?;
-        // Where the handle is read from the key, all parts have to be passed.
+        // If the handle is at the end of the key, all key parts must be skipped to reach it.
         let parts_read = match stored_handle {
             None if !self.handles.is_empty() => parts.len(),
             _ => self.parts_read,
@@ -305,13 +318,13 @@ impl ScanDecoder {
         Ok(())
     }
 
-    /// Pairs since the last `finish`.
+    /// Returns the number of pairs appended since the last `finish`.
     #[must_use]
     pub fn rows(&self) -> usize {
         self.rows
     }
 
-    /// The arrays of the selected columns, as they are stored; the decoder is empty again.
+    /// Returns the selected columns in their stored representation and resets the decoder.
     pub fn finish_stored(&mut self) -> Vec<ArrayRef> {
         self.capacity = self.capacity.max(self.rows);
         self.rows = 0;
@@ -322,7 +335,7 @@ impl ScanDecoder {
         self.builders.iter_mut().map(ColumnBuilder::finish).collect()
     }
 
-    /// The arrays of the selected columns; the decoder is empty again. TIMESTAMPs are in the session's zone.
+    /// Returns the selected columns, with TIMESTAMPs in the session time zone, and resets the decoder.
     pub fn finish(&mut self) -> Vec<ArrayRef> {
         let arrays = self.finish_stored();
         let columns = self.selected.iter().map(|at| &self.spec.columns[*at]);
@@ -334,7 +347,11 @@ fn corrupt(what: &str) -> Error {
     Error::Corrupt { what: what.to_owned() }
 }
 
-/// The handle in an entry's value, and the restore part behind it.
+/// Splits an index value into the optional handle and the restore data.
+///
+/// # Errors
+///
+/// Returns `Corrupt` if the value is truncated.
 pub fn split_value(value: &[u8]) -> Result<(Option<&[u8]>, &[u8])> {
     let malformed = || corrupt("index value");
     let (flags, rest) = value.split_first().ok_or_else(malformed)?;
@@ -349,7 +366,7 @@ pub fn split_value(value: &[u8]) -> Result<(Option<&[u8]>, &[u8])> {
 
 fn push_handle(builder: &mut ColumnBuilder, bytes: &[u8]) -> Result<()> {
     let Ok(bits) = bytes.try_into().map(u64::from_be_bytes) else {
-        // The columns of a key of several parts are read from the row.
+        // The columns of a non-integer (common) handle are read from the row instead.
         builder.push_null();
         return Ok(());
     };
@@ -361,7 +378,7 @@ fn push_handle(builder: &mut ColumnBuilder, bytes: &[u8]) -> Result<()> {
     Ok(())
 }
 
-/// TIMESTAMPs as the session sees them.
+/// Converts TIMESTAMPs from UTC to the session time zone.
 fn to_session_zone(array: &ArrayRef, ctx: &EvalContext) -> ArrayRef {
     if let Some(coded) = array.as_any_dictionary_opt() {
         return coded.with_values(to_session_zone(coded.values(), ctx));

@@ -1,4 +1,4 @@
-//! Plans and answers as bytes. See `copr.proto`.
+//! Serialization of coprocessor plans and results. See `copr.proto`.
 
 use std::sync::Arc;
 
@@ -25,18 +25,19 @@ use crate::expr::Expr;
 use crate::func::agg::AggregateCall;
 use crate::types::FieldType;
 
-/// `coprocessor.Request.tp` of these plans.
+/// Value of `coprocessor.Request.tp` for these plans.
 pub const REQUEST_KIND: i64 = 1001;
-/// Of the format of plans. Also to be raised when the states of partial groups change.
+/// Version of the plan format. Also increment it when a partial aggregate state changes.
 const VERSION: u32 = 2;
 const NOON_MICROS: i64 = 12 * 3600 * 1_000_000;
 
-/// A plan with the context it runs in.
+/// Serializes a plan together with its evaluation context.
 #[must_use]
 pub fn encode_plan(plan: &StorePlan, ctx: &EvalContext, memory_max_bytes: u64) -> Bytes {
     let mut context = encode_context(ctx);
     if let Some(now) = ctx.time_zone.from_unix_micros(ctx.now_micros).filter(|_| plan.is_repeatable()) {
-        // Conversions of a TIME need the day, and nothing needs more: so the same plan is the same bytes, by which its answers are kept.
+        // A deterministic plan needs only the current date (for TIME conversions). Normalizing the time to
+        // noon makes equal plans serialize identically, which the coprocessor cache relies on.
         context.now_micros += NOON_MICROS - now.time_of_day().0;
     }
     let plan = copr::Plan {
@@ -49,11 +50,16 @@ pub fn encode_plan(plan: &StorePlan, ctx: &EvalContext, memory_max_bytes: u64) -
     plan.encode_to_vec().into()
 }
 
-/// A plan from outside, checked; the memory that it may use, 0 if it does not say.
+/// Deserializes and validates a plan. Also returns its context and its memory limit, which is 0 if
+/// unspecified.
+///
+/// # Errors
+///
+/// Fails if the plan is malformed, has another version or contains an expression that cannot be pushed down.
 pub fn decode_plan(bytes: &[u8]) -> Result<(StorePlan, EvalContext, u64)> {
     let plan = copr::Plan::decode(bytes).map_err(malformed)?;
     if plan.version != VERSION {
-        return Err(malformed(format!("version {} where {VERSION} is known", plan.version)));
+        return Err(malformed(format!("version {}, expected {VERSION}", plan.version)));
     }
     let ctx = decode_context(plan.context.ok_or_else(|| malformed("no context"))?)?;
     let (scan, desc) = decode_scan(plan.scan.ok_or_else(|| malformed("no scan"))?)?;
@@ -61,7 +67,7 @@ pub fn decode_plan(bytes: &[u8]) -> Result<(StorePlan, EvalContext, u64)> {
     let mut steps = Vec::with_capacity(plan.steps.len());
     for step in plan.steps {
         if matches!(steps.last(), Some(Step::Aggregate { .. })) {
-            return Err(malformed("a step behind partial groups"));
+            return Err(malformed("step after partial aggregation"));
         }
         let step = decode_step(step, &types)?;
         if let Step::Project(exprs) = &step {
@@ -118,7 +124,7 @@ fn encode_scan(scan: &ScanSpec, desc: bool) -> copr::Scan {
 
 fn decode_scan(scan: copr::Scan) -> Result<(ScanSpec, bool)> {
     let column = |column: copr::ScanColumn| -> Result<ScanColumn> {
-        let from = match column.source.ok_or_else(|| malformed("a column without a source"))? {
+        let from = match column.source.ok_or_else(|| malformed("column has no source"))? {
             WireSource::Stored(stored) => {
                 ColumnFrom::Stored { id: stored.id, missing: decode_datum(stored.missing)? }
             }
@@ -180,7 +186,7 @@ fn decode_all(exprs: Vec<copr::Expr>, input: &[FieldType]) -> Result<Vec<Expr>> 
 
 fn decode_keys(keys: Vec<copr::SortKey>, input: &[FieldType]) -> Result<Vec<(Expr, bool)>> {
     let key = |key: copr::SortKey| {
-        let expr = key.expr.ok_or_else(|| malformed("a sort key without an expression"))?;
+        let expr = key.expr.ok_or_else(|| malformed("sort key has no expression"))?;
         Ok((decode_expr(expr, input)?, key.desc))
     };
     keys.into_iter().map(key).collect()
@@ -188,7 +194,7 @@ fn decode_keys(keys: Vec<copr::SortKey>, input: &[FieldType]) -> Result<Vec<(Exp
 
 fn decode_step(step: copr::Step, input: &[FieldType]) -> Result<Step> {
     let limit = |limit: u64| usize::try_from(limit).unwrap_or(usize::MAX);
-    Ok(match step.step.ok_or_else(|| malformed("an unknown step"))? {
+    Ok(match step.step.ok_or_else(|| malformed("unknown step"))? {
         WireStep::Filter(filter) => Step::Filter(decode_all(filter.predicates, input)?),
         WireStep::Project(project) => Step::Project(decode_all(project.exprs, input)?),
         WireStep::Aggregate(aggregate) => {
@@ -204,14 +210,14 @@ fn decode_step(step: copr::Step, input: &[FieldType]) -> Result<Step> {
             let calls = aggregate.calls.into_iter().map(call).collect::<Result<Vec<_>>>()?;
             let group = decode_all(aggregate.group, input)?;
             if group.is_empty() && calls.is_empty() {
-                return Err(malformed("groups of nothing"));
+                return Err(malformed("aggregation has no keys and no calls"));
             }
             Step::Aggregate { group, calls, streams: aggregate.streams }
         }
         WireStep::TopN(top) => {
             let keys = decode_keys(top.keys, input)?;
             if keys.is_empty() {
-                return Err(malformed("an order of nothing"));
+                return Err(malformed("TopN has no sort keys"));
             }
             Step::TopN { keys, limit: limit(top.limit) }
         }
@@ -220,7 +226,11 @@ fn decode_step(step: copr::Step, input: &[FieldType]) -> Result<Step> {
     })
 }
 
-/// The schema of what the plan's last step gives.
+/// Returns the schema of the plan's output.
+///
+/// # Errors
+///
+/// Fails if an aggregate call cannot be resolved.
 pub fn output_schema(plan: &StorePlan, ctx: &Arc<EvalContext>) -> Result<SchemaRef> {
     let mut schema = plan.scan.arrow();
     for step in &plan.steps {
@@ -235,7 +245,11 @@ pub fn output_schema(plan: &StorePlan, ctx: &Arc<EvalContext>) -> Result<SchemaR
     Ok(schema)
 }
 
-/// Batches of one schema as an Arrow IPC stream; empty for no batches.
+/// Encodes batches as an Arrow IPC stream. No batches yield an empty buffer.
+///
+/// # Errors
+///
+/// Returns `Internal` if Arrow fails to write the stream.
 pub fn encode_batches(schema: &SchemaRef, batches: &[RecordBatch]) -> Result<Bytes> {
     if batches.is_empty() {
         return Ok(Bytes::new());
@@ -249,7 +263,11 @@ pub fn encode_batches(schema: &SchemaRef, batches: &[RecordBatch]) -> Result<Byt
     Ok(writer.into_inner()?.into())
 }
 
-/// The batches of such a stream; their arrays share its memory where alignment allows.
+/// Decodes an Arrow IPC stream, without copying where alignment allows.
+///
+/// # Errors
+///
+/// Returns `Internal` if the stream is malformed.
 pub fn decode_batches(bytes: Bytes) -> Result<Vec<RecordBatch>> {
     let mut batches = Vec::new();
     let mut buffer = Buffer::from(bytes);
@@ -262,7 +280,7 @@ pub fn decode_batches(bytes: Bytes) -> Result<Vec<RecordBatch>> {
     Ok(batches)
 }
 
-/// Warnings as they travel: those that were kept, and how many there were.
+/// Serializes the stored warnings, and returns them with the total count.
 #[must_use]
 pub fn encode_warnings(warnings: &Warnings) -> (Vec<copr::Warning>, u64) {
     let level = |level: Level| match level {
@@ -278,7 +296,7 @@ pub fn encode_warnings(warnings: &Warnings) -> (Vec<copr::Warning>, u64) {
     (kept.collect(), warnings.count())
 }
 
-/// Adds warnings that came from a store.
+/// Adds the warnings returned by a store. `count` includes those that it did not store.
 pub fn add_warnings(warnings: &Warnings, from_store: Vec<copr::Warning>, count: u64) {
     let mut left = count;
     for warning in from_store {
@@ -293,7 +311,7 @@ pub fn add_warnings(warnings: &Warnings, from_store: Vec<copr::Warning>, count: 
     warnings.add_unkept(left);
 }
 
-/// An error as it travels.
+/// Serializes an error.
 #[must_use]
 pub fn encode_error(error: &Error) -> copr::Error {
     copr::Error {
@@ -303,7 +321,7 @@ pub fn encode_error(error: &Error) -> copr::Error {
     }
 }
 
-/// An error that came from a store.
+/// Deserializes an error returned by a store.
 #[must_use]
 pub fn decode_error(error: copr::Error) -> Error {
     let code = u16::try_from(error.code).unwrap_or(1105);

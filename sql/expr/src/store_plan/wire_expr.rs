@@ -1,4 +1,4 @@
-//! Expressions, types, values and contexts as protobuf messages.
+//! Protobuf serialization of expressions, types, values and evaluation contexts.
 
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ pub(super) fn malformed(what: impl std::fmt::Display) -> Error {
     Error::Internal(format!("malformed plan: {what}"))
 }
 
-/// The types in the order of their numbers on the wire; new ones come last.
+/// Types indexed by their wire number. New types must be appended.
 const TYPES: [MysqlType; 26] = [
     MysqlType::Null,
     MysqlType::Tiny,
@@ -54,6 +54,7 @@ const TYPES: [MysqlType; 26] = [
     MysqlType::Vector,
 ];
 
+/// Serializes a field type.
 pub fn encode_type(ty: &FieldType) -> copr::FieldType {
     let flag = |on: bool, bit: u32| if on { bit } else { 0 };
     copr::FieldType {
@@ -70,8 +71,13 @@ pub fn encode_type(ty: &FieldType) -> copr::FieldType {
     }
 }
 
+/// Deserializes a field type.
+///
+/// # Errors
+///
+/// Returns `Internal` if the type is missing or has invalid attributes.
 pub fn decode_type(ty: Option<copr::FieldType>) -> Result<FieldType> {
-    let ty = ty.ok_or_else(|| malformed("a type is missing"))?;
+    let ty = ty.ok_or_else(|| malformed("missing type"))?;
     let tp = TYPES.get(ty.tp as usize).ok_or_else(|| malformed(format!("type number {}", ty.tp)))?;
     let field_type = FieldType {
         tp: *tp,
@@ -98,6 +104,7 @@ fn decode_collation(id: u32) -> Result<Collation> {
     known.ok_or_else(|| malformed(format!("collation number {id}")))
 }
 
+/// Serializes a datum.
 pub fn encode_datum(value: &Datum) -> copr::Datum {
     let value = match value {
         Datum::Null => None,
@@ -116,6 +123,11 @@ pub fn encode_datum(value: &Datum) -> copr::Datum {
     copr::Datum { value }
 }
 
+/// Deserializes a datum. A missing value is NULL.
+///
+/// # Errors
+///
+/// Returns `Internal` for a malformed decimal.
 pub fn decode_datum(datum: Option<copr::Datum>) -> Result<Datum> {
     Ok(match datum.and_then(|datum| datum.value) {
         None => Datum::Null,
@@ -125,7 +137,7 @@ pub fn decode_datum(datum: Option<copr::Datum>) -> Result<Datum> {
         Some(WireValue::Decimal(v)) => {
             let bytes = <[u8; 32]>::try_from(&v.unscaled[..]).map_err(malformed)?;
             let scale = u8::try_from(v.scale).ok().filter(|scale| *scale <= 76);
-            let scale = scale.ok_or_else(|| malformed("a decimal's scale"))?;
+            let scale = scale.ok_or_else(|| malformed("invalid decimal scale"))?;
             Datum::Decimal(Decimal::new(I256::from_le_bytes(bytes), scale))
         }
         Some(WireValue::Text(v)) => Datum::String(v),
@@ -135,6 +147,7 @@ pub fn decode_datum(datum: Option<copr::Datum>) -> Result<Datum> {
     })
 }
 
+/// Serializes an expression in postfix order.
 pub fn encode_expr(expr: &Expr) -> copr::Expr {
     let mut nodes = Vec::new();
     push_postfix(expr, &mut nodes);
@@ -166,18 +179,22 @@ fn push_postfix(expr: &Expr, nodes: &mut Vec<copr::Node>) {
     nodes.push(copr::Node { node: Some(node) });
 }
 
-/// An expression over an input whose columns have these types.
+/// Deserializes an expression over an input with the given column types.
+///
+/// # Errors
+///
+/// Returns `Internal` if the expression is malformed, is too deep or does not match the input.
 pub fn decode_expr(expr: copr::Expr, input: &[FieldType]) -> Result<Expr> {
-    // Trees that wait for their call, with their depths.
+    // Operand stack of subtrees with their depths.
     let mut stack: Vec<(Expr, usize)> = Vec::new();
     for node in expr.nodes {
-        let tree = match node.node.ok_or_else(|| malformed("an unknown kind of expression"))? {
+        let tree = match node.node.ok_or_else(|| malformed("unknown expression kind"))? {
             Node::Call(call) => {
                 let first = stack.len().checked_sub(call.args as usize);
-                let args = stack.split_off(first.ok_or_else(|| malformed("a call lacks arguments"))?);
+                let args = stack.split_off(first.ok_or_else(|| malformed("call has too few arguments"))?);
                 let depth = 1 + args.iter().map(|(_, depth)| *depth).max().unwrap_or(0);
                 if depth > DEPTH_MAX {
-                    return Err(malformed("an expression is nested too deeply"));
+                    return Err(malformed("expression is nested too deeply"));
                 }
                 (decode_call(call, args.into_iter().map(|(arg, _)| arg).collect())?, depth)
             }
@@ -187,7 +204,7 @@ pub fn decode_expr(expr: copr::Expr, input: &[FieldType]) -> Result<Expr> {
     }
     match (stack.pop(), stack.is_empty()) {
         (Some((tree, _)), true) => Ok(tree),
-        _ => Err(malformed("an expression that is not one tree")),
+        _ => Err(malformed("expression is not a single tree")),
     }
 }
 
@@ -205,24 +222,24 @@ fn decode_leaf(leaf: Node, input: &[FieldType]) -> Result<Expr> {
             let field_type = decode_type(column.r#type)?;
             let found = input.get(index).ok_or_else(|| malformed(format!("there is no column {index}")))?;
             if found.arrow() != field_type.arrow() {
-                return Err(malformed(format!("column {index} has another type")));
+                return Err(malformed(format!("column {index} has a mismatched type")));
             }
             Ok(Expr::Column { index, name: Arc::from(column.name), field_type })
         }
         Node::Literal(literal) => {
             let (value, field_type) = (decode_datum(literal.value)?, decode_type(literal.r#type)?);
-            // The value has to be one of the type.
+            // Check that the value matches the type.
             crate::array::repeat(&field_type, &value, 1)?;
             Ok(Expr::Literal { value, field_type })
         }
         Node::Param(param) => {
             Ok(Expr::Param { index: param.index as usize, field_type: decode_type(param.r#type)? })
         }
-        Node::Call(_) => Err(malformed("a call is no leaf")),
+        Node::Call(_) => Err(malformed("expected a leaf, found a call")),
     }
 }
 
-/// What of a context an expression in a store may look at.
+/// Serializes the parts of the context that pushed-down expressions may read.
 pub fn encode_context(ctx: &EvalContext) -> copr::Context {
     copr::Context {
         sql_mode: ctx.sql_mode.0,
@@ -238,6 +255,11 @@ pub fn encode_context(ctx: &EvalContext) -> copr::Context {
     }
 }
 
+/// Deserializes an evaluation context. Fields that are not sent get their defaults.
+///
+/// # Errors
+///
+/// Fails if the time zone, the collation or a parameter is invalid.
 pub fn decode_context(ctx: copr::Context) -> Result<EvalContext> {
     let params = ctx.params.into_iter().map(|datum| decode_datum(Some(datum)));
     Ok(EvalContext {

@@ -3,7 +3,7 @@
 use crate::Collation;
 use crate::convert::convert_charset;
 
-/// `weights/check.txt` has MySQL's checksums over the weights of some characters and pairs of letters and marks.
+/// `weights/check.txt` holds MySQL's checksums of the weights of sampled characters and letter-mark pairs.
 #[test]
 fn every_collation_weighs_as_in_mysql() {
     let ranges = [0x41..=0x5A, 0x61..=0x7A, 0x300..=0x30F, 0x3040..=0x30FF];
@@ -12,7 +12,7 @@ fn every_collation_weighs_as_in_mysql() {
     let first = letters.iter().filter(|c| !marks.contains(c));
     let pairs = first.flat_map(|a| letters.iter().map(move |b| (*a, *b)));
     let pairs = pairs.map(|(a, b)| (format!("{},{}", a as u32, b as u32), format!("{a}{b}")));
-    // The selectors of variants have weights of unlisted characters here, which are in stored keys.
+    // Variation selectors have implicit weights here, unlike in MySQL. Stored keys depend on that.
     let chars = (0..0x11_0000).filter(|code| !(0xE0100..=0xE01EF).contains(code)).filter_map(char::from_u32);
     let chars = chars.map(|c| ((c as u32).to_string(), c.to_string()));
     let texts = chars.chain(pairs).filter(|(name, _)| crc32fast::hash(name.as_bytes()).is_multiple_of(512));

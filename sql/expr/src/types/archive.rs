@@ -1,15 +1,16 @@
-//! Small tables in one file: a list of `length of the name | name | length of the table (4 bytes, little-endian) | table`.
+//! Reader for embedded archives of small tables. Each entry is `name length | name | table length (4 bytes,
+//! little-endian) | table`.
 
 use super::collation::uca::varint;
 
-/// Reads a table from its beginning.
+/// A sequential reader of one table.
 pub struct Reader {
     data: &'static [u8],
     at: usize,
 }
 
 impl Reader {
-    /// A table that must be there.
+    /// Returns a reader positioned at the named table. Panics if the table does not exist.
     pub fn find(archive: &'static [u8], name: &str) -> Reader {
         let mut reader = Reader { data: archive, at: 0 };
         loop {
@@ -28,7 +29,7 @@ impl Reader {
         varint(self.data, &mut self.at)
     }
 
-    /// Two bytes, little-endian.
+    /// Reads a little-endian `u16`.
     pub fn u16(&mut self) -> u16 {
         self.at += 2;
         u16::from_le_bytes([self.data[self.at - 2], self.data[self.at - 1]])

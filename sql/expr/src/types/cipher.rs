@@ -1,15 +1,15 @@
-//! AES in the modes of `block_encryption_mode`, and how its keys are derived. Source: NIST SP 800-38A.
+//! AES in the modes of `block_encryption_mode`, and key derivation. Source: NIST SP 800-38A.
 
 use aes::cipher::{BlockDecrypt, BlockEncrypt, KeyInit};
 use aes::{Aes128, Aes192, Aes256};
 use hkdf::Hkdf;
 use sha2::Sha512;
 
-/// Bytes of a block, whatever the key.
+/// AES block size, which is independent of the key size.
 pub const BLOCK_BYTES: usize = 16;
 type Block = [u8; BLOCK_BYTES];
 
-/// How blocks are chained.
+/// Block cipher mode of operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Chaining {
     Ecb,
@@ -34,7 +34,7 @@ impl Default for CipherMode {
 }
 
 impl CipherMode {
-    /// `aes-256-cbc` and its like.
+    /// Parses a mode name such as `aes-256-cbc`.
     #[must_use]
     pub fn parse(name: &str) -> Option<CipherMode> {
         let (bits, chaining) = name.strip_prefix("aes-")?.split_once('-')?;
@@ -56,7 +56,7 @@ impl CipherMode {
         Some(CipherMode { key_bytes, chaining })
     }
 
-    /// Whether texts are filled up to whole blocks.
+    /// Returns true if the plaintext is padded to whole blocks.
     #[must_use]
     pub fn pads(self) -> bool {
         matches!(self.chaining, Chaining::Ecb | Chaining::Cbc)
@@ -105,7 +105,7 @@ fn xor(mut block: Block, other: &[u8]) -> Block {
     block
 }
 
-/// Encrypts; `iv` counts for every mode but ECB.
+/// Encrypts `text`. ECB ignores `iv`.
 #[must_use]
 pub fn encrypt(mode: CipherMode, key: &[u8], iv: Block, text: &[u8]) -> Vec<u8> {
     let aes = Aes::new(key);
@@ -124,7 +124,7 @@ pub fn encrypt(mode: CipherMode, key: &[u8], iv: Block, text: &[u8]) -> Vec<u8> 
     out
 }
 
-/// Decrypts; `None` for what was not encrypted with this key.
+/// Decrypts `text`. Returns `None` if the length or padding is invalid, which usually means a wrong key.
 #[must_use]
 pub fn decrypt(mode: CipherMode, key: &[u8], iv: Block, text: &[u8]) -> Option<Vec<u8>> {
     let aes = Aes::new(key);
@@ -149,7 +149,7 @@ pub fn decrypt(mode: CipherMode, key: &[u8], iv: Block, text: &[u8]) -> Option<V
     is_filled.then_some(out)
 }
 
-/// The modes in which a stream of bytes made by the cipher hides the text.
+/// Encrypts or decrypts in the stream modes, CFB and OFB.
 fn stream(chaining: Chaining, aes: &Aes, iv: Block, text: &[u8], encrypts: bool) -> Vec<u8> {
     let mut register = iv;
     let mut out = Vec::with_capacity(text.len());
@@ -183,7 +183,7 @@ fn stream(chaining: Chaining, aes: &Aes, iv: Block, text: &[u8], encrypts: bool)
                 register = match (chaining, encrypts) {
                     (Chaining::Ofb, _) => key,
                     (_, true) => hidden,
-                    // Only whole blocks are followed by others.
+                    // Only the last block can be partial.
                     (_, false) => std::array::from_fn(|i| chunk.get(i).copied().unwrap_or(0)),
                 };
             }
@@ -192,7 +192,7 @@ fn stream(chaining: Chaining, aes: &Aes, iv: Block, text: &[u8], encrypts: bool)
     out
 }
 
-/// A key of any length, laid over itself until it has `length` bytes.
+/// Folds a key of any length to `length` bytes with XOR, as MySQL does.
 #[must_use]
 pub fn folded_key(key: &[u8], length: usize) -> Vec<u8> {
     let mut folded = vec![0; length];
@@ -200,11 +200,11 @@ pub fn folded_key(key: &[u8], length: usize) -> Vec<u8> {
     folded
 }
 
-/// HKDF with SHA-512; keys are never longer than its output.
+/// HKDF with SHA-512. The derived key is never longer than one hash output.
 #[must_use]
 pub fn hkdf(key: &[u8], salt: &[u8], info: &[u8], length: usize) -> Vec<u8> {
     let mut derived = vec![0; length];
-    Hkdf::<Sha512>::new(Some(salt), key).expand(info, &mut derived).expect("a key is shorter than a hash");
+    Hkdf::<Sha512>::new(Some(salt), key).expand(info, &mut derived).expect("key length is within the HKDF output limit");
     derived
 }
 

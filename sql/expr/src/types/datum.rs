@@ -1,4 +1,5 @@
-//! One owned value. Its [`FieldType`] travels beside it: the datum alone does not know its collation, scale or fsp.
+//! An owned SQL value. It is always accompanied by a `FieldType`, because the datum does not carry its
+//! collation, declared scale or fsp.
 
 use super::decimal::Decimal;
 use super::time::Time;
@@ -27,7 +28,7 @@ impl Datum {
         matches!(self, Datum::Null)
     }
 
-    /// The bytes of a string.
+    /// Returns the bytes of a string.
     #[must_use]
     pub fn as_bytes(&self) -> Option<&[u8]> {
         match self {
@@ -37,7 +38,7 @@ impl Datum {
         }
     }
 
-    /// The text of a string; `None` for other values and for bytes that are not UTF-8.
+    /// Returns a string as text, or `None` for other values and for bytes that are not UTF-8.
     #[must_use]
     pub fn as_str(&self) -> Option<&str> {
         match self {
@@ -47,7 +48,7 @@ impl Datum {
         }
     }
 
-    /// An integer that fits i64.
+    /// Returns an integer value if it fits in `i64`.
     #[must_use]
     pub fn as_i64(&self) -> Option<i64> {
         match self {
@@ -57,7 +58,7 @@ impl Datum {
         }
     }
 
-    /// An integer that fits u64.
+    /// Returns an integer value if it fits in `u64`.
     #[must_use]
     pub fn as_u64(&self) -> Option<u64> {
         match self {
@@ -67,7 +68,7 @@ impl Datum {
         }
     }
 
-    /// 1 or 0.
+    /// Converts a boolean to 1 or 0.
     #[must_use]
     pub fn bool(v: bool) -> Datum {
         Datum::Int(i64::from(v))

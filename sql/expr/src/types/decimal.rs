@@ -1,4 +1,5 @@
-//! Exact decimal numbers. A column has up to 65 digits, 30 of them behind the point; a computed number up to 76.
+//! Exact decimal numbers. A column has up to 65 digits, of which up to 30 are fractional. Intermediate
+//! results have up to 76 digits.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -7,7 +8,7 @@ use ethnum::I256;
 
 use super::field_type::{DECIMAL_DIGITS_MAX, DECIMAL_PRECISION_MAX, DECIMAL_SCALE_MAX};
 
-/// A number `value / 10^scale`. Two decimals are equal when their numbers are, whatever their scales.
+/// The number `value / 10^scale`. Equality is numeric and ignores the scale.
 #[derive(Debug, Clone, Copy)]
 pub struct Decimal {
     value: I256,
@@ -65,19 +66,19 @@ impl Decimal {
         Decimal { value: I256::new(value), scale }
     }
 
-    /// The digits as one integer.
+    /// Returns the unscaled integer value.
     #[must_use]
     pub fn unscaled(&self) -> I256 {
         self.value
     }
 
-    /// The digits as one integer when they fit.
+    /// Returns the unscaled integer value if it fits in `i128`.
     #[must_use]
     pub fn unscaled_i128(&self) -> Option<i128> {
         i128::try_from(self.value).ok()
     }
 
-    /// Digits behind the point.
+    /// Returns the number of fractional digits.
     #[must_use]
     pub fn scale(&self) -> u8 {
         self.scale
@@ -93,7 +94,7 @@ impl Decimal {
         self.value < 0
     }
 
-    /// Significant digits (at least 1).
+    /// Returns the number of significant digits (at least 1).
     #[must_use]
     pub fn digits(&self) -> u32 {
         let value = self.value.abs();
@@ -104,13 +105,13 @@ impl Decimal {
         digits
     }
 
-    /// The precision a literal of this value has: at least its scale.
+    /// Returns the precision of this value as a literal, which is at least its scale.
     #[must_use]
     pub fn precision(&self) -> u32 {
         self.digits().max(u32::from(self.scale))
     }
 
-    /// Digits in front of the point; 0 when the value is below 1.
+    /// Returns the number of integer digits, or 0 if the magnitude is below 1.
     #[must_use]
     pub fn int_digits(&self) -> u32 {
         let digits = self.digits();
@@ -123,13 +124,13 @@ impl Decimal {
         Decimal { value: pow10(precision) - 1, scale }
     }
 
-    /// Does it fit DECIMAL(precision, scale) once it has this scale?
+    /// Returns true if the value fits in `precision` digits at its current scale.
     #[must_use]
     pub fn fits(&self, precision: u32) -> bool {
         self.value.abs() < pow10(precision)
     }
 
-    /// The nearest value with `scale` digits behind the point (half away from zero).
+    /// Converts to `scale` fractional digits, rounding half away from zero.
     #[must_use]
     pub fn rescale(&self, scale: u8) -> Decimal {
         match scale.cmp(&self.scale) {
@@ -145,25 +146,26 @@ impl Decimal {
         }
     }
 
-    /// Rounds to `digits` digits behind the point; negative: in front of it. The scale never grows.
+    /// Rounds to `digits` fractional digits. A negative count rounds integer digits. The scale never
+    /// increases.
     #[must_use]
     pub fn round(&self, digits: i64) -> Decimal {
         self.round_with(digits, div_round)
     }
 
-    /// Cuts to `digits` digits behind the point; negative: in front of it.
+    /// Truncates to `digits` fractional digits. A negative count zeroes integer digits.
     #[must_use]
     pub fn truncate(&self, digits: i64) -> Decimal {
         self.round_with(digits, |value, divisor| value / divisor)
     }
 
-    /// The largest integer not above.
+    /// Rounds toward negative infinity.
     #[must_use]
     pub fn floor(&self) -> Decimal {
         self.round_with(0, |v, d| if v % d < 0 { v / d - 1 } else { v / d })
     }
 
-    /// The smallest integer not below.
+    /// Rounds toward positive infinity.
     #[must_use]
     pub fn ceil(&self) -> Decimal {
         self.round_with(0, |v, d| if v % d > 0 { v / d + 1 } else { v / d })
@@ -193,7 +195,7 @@ impl Decimal {
 
     fn checked(value: Option<I256>, scale: u8) -> Option<Decimal> {
         let mut result = Decimal { value: value?, scale };
-        // Fractional digits give way before whole ones do.
+        // Drop fractional digits before reporting an overflow.
         while !result.fits(DECIMAL_DIGITS_MAX) && result.scale > 0 {
             let excess = result.digits().saturating_sub(DECIMAL_DIGITS_MAX).max(1);
             result = result.rescale(result.scale.saturating_sub(excess as u8));
@@ -201,21 +203,22 @@ impl Decimal {
         result.fits(DECIMAL_DIGITS_MAX).then_some(result)
     }
 
-    /// The sum; `None` above 76 digits.
+    /// Adds two decimals. Returns `None` if the result exceeds 76 digits.
     #[must_use]
     pub fn add(&self, other: &Decimal) -> Option<Decimal> {
         let (a, b, scale) = self.aligned(other);
         Decimal::checked(a.checked_add(b), scale)
     }
 
-    /// The difference; `None` above 76 digits.
+    /// Subtracts two decimals. Returns `None` if the result exceeds 76 digits.
     #[must_use]
     pub fn sub(&self, other: &Decimal) -> Option<Decimal> {
         let (a, b, scale) = self.aligned(other);
         Decimal::checked(a.checked_sub(b), scale)
     }
 
-    /// The product, rounded to 30 digits behind the point; `None` above 76 digits.
+    /// Multiplies two decimals, rounding to 30 fractional digits. Returns `None` if the result exceeds 76
+    /// digits.
     #[must_use]
     pub fn mul(&self, other: &Decimal) -> Option<Decimal> {
         let scale = u32::from(self.scale) + u32::from(other.scale);
@@ -240,7 +243,8 @@ impl Decimal {
         from_bigint(product, scale, scale.min(u32::from(DECIMAL_SCALE_MAX)))
     }
 
-    /// The quotient with `scale` digits behind the point; `None` for a zero divisor or above 76 digits.
+    /// Divides to `scale` fractional digits. Returns `None` for a zero divisor or if the result exceeds 76
+    /// digits.
     #[must_use]
     pub fn div(&self, other: &Decimal, scale: u8) -> Option<Decimal> {
         if other.is_zero() {
@@ -319,9 +323,11 @@ impl Decimal {
         }
     }
 
-    /// Parses the longest valid beginning of `text` (no leading spaces): the number and how many bytes were used.
-    /// `None` when it does not begin with a number. Digits beyond the 30th behind the point are rounded away; a number
-    /// above 76 digits becomes the largest one of 65.
+    /// Parses the longest numeric prefix of `text`, which must not have leading spaces. Returns the number
+    /// and the bytes consumed, or `None` if there is no number.
+    ///
+    /// Fractional digits beyond the 30th are rounded. A number with more than 76 digits saturates to the
+    /// largest 65-digit value.
     #[must_use]
     pub fn parse_prefix(text: &str) -> Option<(Decimal, usize)> {
         let bytes = text.as_bytes();
@@ -380,20 +386,20 @@ impl Decimal {
         signed(result)
     }
 
-    /// Parses a whole text such as a literal.
+    /// Parses an entire string, such as a literal.
     #[must_use]
     pub fn parse(text: &str) -> Option<Decimal> {
         Decimal::parse_prefix(text).filter(|(_, used)| *used == text.len()).map(|(value, _)| value)
     }
 
-    /// The decimal that a double's shortest text denotes.
+    /// Converts a double through its shortest decimal representation.
     #[must_use]
     pub fn from_f64(value: f64) -> Option<Decimal> {
         value.is_finite().then(|| Decimal::parse(&format!("{value:e}"))).flatten()
     }
 }
 
-/// `e+12` and the like: the exponent and its length in bytes.
+/// Parses an exponent such as `e+12`. Returns its value and its length in bytes.
 fn parse_exponent(bytes: &[u8]) -> Option<(i64, usize)> {
     if !matches!(bytes.first(), Some(b'e' | b'E')) {
         return None;
@@ -448,7 +454,7 @@ impl Ord for Decimal {
         let scaled = |number: &Decimal| number.value.checked_mul(pow10(u32::from(scale - number.scale)));
         match (scaled(self), scaled(other)) {
             (Some(a), Some(b)) => a.cmp(&b),
-            // Only a number with digits in front of the point has no room for more behind it.
+            // Rescaling overflows only for the number with the larger magnitude, so its sign decides.
             (None, _) => self.value.cmp(&I256::ZERO),
             (_, None) => I256::ZERO.cmp(&other.value),
         }

@@ -1,4 +1,4 @@
-//! A column's or expression's MySQL type, and the Arrow type that holds its values.
+//! The MySQL type of a column or expression, and the Arrow type that holds its values.
 
 use std::sync::Arc;
 
@@ -7,25 +7,25 @@ use serde::{Deserialize, Serialize};
 
 use super::collation::Collation;
 
-/// The most digits a DECIMAL has.
+/// Maximum precision of a DECIMAL.
 pub const DECIMAL_PRECISION_MAX: u32 = 65;
-/// Digits that a computed number may have before it is stored in a column.
+/// Maximum number of digits of an intermediate decimal result.
 pub const DECIMAL_DIGITS_MAX: u32 = 76;
-/// The most fractional digits a DECIMAL has.
+/// Maximum scale of a DECIMAL.
 pub const DECIMAL_SCALE_MAX: u8 = 30;
 /// `decimals` of a FLOAT or DOUBLE without a fixed number of fractional digits.
 pub const NOT_FIXED_DECIMALS: u8 = 31;
-/// Numbers in a VECTOR that does not say how many.
+/// Default number of dimensions of a VECTOR.
 pub const VECTOR_NUMBERS_DEFAULT: u32 = 2048;
-/// The most numbers that a VECTOR has.
+/// Maximum number of dimensions of a VECTOR.
 pub const VECTOR_NUMBERS_MAX: u32 = 16_383;
 /// Length of a column whose length is not bounded by its declaration.
 pub const LENGTH_UNSPECIFIED: u32 = u32::MAX;
 
-/// MySQL's types, with the variants that CREATE TABLE tells apart.
+/// The MySQL column types that CREATE TABLE distinguishes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum MysqlType {
-    /// The type of a bare NULL.
+    /// The type of an untyped NULL.
     Null,
     Tiny,
     Short,
@@ -52,11 +52,11 @@ pub enum MysqlType {
     Set,
     Json,
     Geometry,
-    /// VECTOR(n): n numbers of 4 bytes.
+    /// VECTOR(n): `n` 4-byte floats.
     Vector,
 }
 
-/// Which of the few value families a type belongs to: what `Datum` and Arrow array its values use.
+/// The evaluation family of a type, which determines its `Datum` variant and Arrow array type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Family {
     Null,
@@ -70,7 +70,7 @@ pub enum Family {
     Duration,
     /// Character and binary strings.
     String,
-    /// ENUM and SET: number and string at once.
+    /// ENUM and SET, which act as both numbers and strings.
     Enum,
     Json,
 }
@@ -92,7 +92,7 @@ pub struct FieldType {
     pub collation: Collation,
     /// The members of an ENUM or SET.
     pub elems: Option<Arc<[String]>>,
-    /// The value is TRUE or FALSE, as JSON tells it from 1 and 0.
+    /// The value is a boolean. JSON distinguishes TRUE and FALSE from 1 and 0.
     #[serde(default)]
     pub boolean: bool,
 }
@@ -138,7 +138,7 @@ impl FieldType {
         }
     }
 
-    /// The type of a bare NULL.
+    /// The type of an untyped NULL.
     #[must_use]
     pub fn null() -> FieldType {
         FieldType::new(MysqlType::Null)
@@ -156,7 +156,7 @@ impl FieldType {
         FieldType::bigint().with_unsigned(true)
     }
 
-    /// What a comparison gives: BIGINT of one digit.
+    /// The result type of a comparison: a one-digit BIGINT.
     #[must_use]
     pub fn boolean() -> FieldType {
         FieldType { boolean: true, ..FieldType::bigint().with_flen(1) }
@@ -288,19 +288,19 @@ impl FieldType {
         arrow::datatypes::Field::new(name, self.arrow(), !self.not_null)
     }
 
-    /// Is this a character or binary string (not ENUM or SET)?
+    /// Returns true for character and binary strings, but not for ENUM or SET.
     #[must_use]
     pub fn is_string(&self) -> bool {
         self.family() == Family::String
     }
 
-    /// A string without character set?
+    /// Returns true for strings with the `binary` character set.
     #[must_use]
     pub fn is_binary_string(&self) -> bool {
         self.is_string() && self.collation == Collation::Binary
     }
 
-    /// Does text of this type come with a character set (strings, ENUM, SET)?
+    /// Returns true for types that have a character set: strings, ENUM and SET.
     #[must_use]
     pub fn has_charset(&self) -> bool {
         matches!(self.family(), Family::String | Family::Enum)
@@ -335,7 +335,7 @@ impl FieldType {
         self.family() == Family::Time
     }
 
-    /// Decimal digits before and after the point that values can have.
+    /// Returns the maximum number of decimal digits of a value, including fractional ones.
     #[must_use]
     pub fn decimal_precision(&self) -> u32 {
         use MysqlType as T;
@@ -357,7 +357,8 @@ impl FieldType {
         }
     }
 
-    /// Digits after the decimal point that a DOUBLE made of values of this type shows; [`NOT_FIXED_DECIMALS`] when it shows what it has.
+    /// Returns the number of fractional digits displayed after conversion to DOUBLE, or
+    /// [`NOT_FIXED_DECIMALS`] if it is not fixed.
     #[must_use]
     pub fn decimal_digits(&self) -> u8 {
         match self.family() {
@@ -367,7 +368,7 @@ impl FieldType {
         }
     }
 
-    /// Digits after the decimal point when a value becomes a DECIMAL.
+    /// Returns the scale of a value after conversion to DECIMAL.
     #[must_use]
     pub fn decimal_scale(&self) -> u8 {
         match self.family() {
@@ -378,7 +379,7 @@ impl FieldType {
         }
     }
 
-    /// Fractional seconds digits when a value becomes a temporal.
+    /// Returns the fractional seconds precision of a value after conversion to a temporal type.
     #[must_use]
     pub fn fsp(&self) -> u8 {
         match self.family() {
@@ -388,7 +389,8 @@ impl FieldType {
         }
     }
 
-    /// The most characters the value's text takes: what a client is told as the column's length, in characters.
+    /// Returns the maximum length of the value's text in characters, which is the column length reported to
+    /// clients.
     #[must_use]
     pub fn display_length(&self) -> u32 {
         use MysqlType as T;
@@ -407,7 +409,7 @@ impl FieldType {
         }
     }
 
-    /// The same in bytes of its own character set.
+    /// Returns [`FieldType::display_length`] in bytes of the type's character set.
     #[must_use]
     pub fn display_bytes(&self) -> u32 {
         let text = self.is_string() || matches!(self.tp, MysqlType::Enum | MysqlType::Set);

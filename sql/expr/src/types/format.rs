@@ -1,18 +1,18 @@
-//! A value's text, as a client sees it.
+//! Formats values as the text that clients receive.
 
 use super::collation::Collation;
 use super::datum::Datum;
 use super::field_type::{FieldType, MysqlType, NOT_FIXED_DECIMALS};
 use super::number;
 
-/// The word of an ENUM's index; index 0 is the empty string.
+/// Returns the ENUM member with this 1-based index. Index 0 is the empty string.
 #[must_use]
 pub fn enum_name(field_type: &FieldType, index: u64) -> &str {
     let elems = field_type.elems.as_deref().unwrap_or_default();
     (index as usize).checked_sub(1).and_then(|i| elems.get(i)).map_or("", String::as_str)
 }
 
-/// The words of a SET's bits.
+/// Returns the comma-separated SET members selected by `bits`.
 #[must_use]
 pub fn set_names(field_type: &FieldType, bits: u64) -> String {
     let elems = field_type.elems.as_deref().unwrap_or_default();
@@ -20,14 +20,15 @@ pub fn set_names(field_type: &FieldType, bits: u64) -> String {
     chosen.map(|(_, e)| e.as_str()).collect::<Vec<_>>().join(",")
 }
 
-/// Bytes of a BIT(n) value: big-endian, ceil(n / 8) of them.
+/// Returns a BIT(n) value as `ceil(n / 8)` big-endian bytes.
 #[must_use]
 pub fn bit_bytes(field_type: &FieldType, value: u64) -> Vec<u8> {
     let len = (field_type.flen.clamp(1, 64) as usize).div_ceil(8);
     value.to_be_bytes()[8 - len..].to_vec()
 }
 
-/// The text of a value; NULL gives an empty text. Binary strings are read as UTF-8 leniently: use [`to_bytes`] for those.
+/// Formats a value as text. NULL yields an empty string. Binary strings are decoded as UTF-8 lossily; use
+/// [`to_bytes`] for them.
 #[must_use]
 pub fn to_text(value: &Datum, field_type: &FieldType) -> String {
     match value {
@@ -78,7 +79,8 @@ fn double_text(value: f64, field_type: &FieldType) -> String {
     text
 }
 
-/// The bytes of a value's text in its own form: what binary strings and BIT hold, and UTF-8 for the rest.
+/// Returns a value's text as bytes: raw for binary strings and BIT, in the type's character set for strings,
+/// ENUM and SET, and UTF-8 otherwise.
 #[must_use]
 pub fn to_bytes(value: &Datum, field_type: &FieldType) -> Vec<u8> {
     match value {
@@ -92,7 +94,8 @@ pub fn to_bytes(value: &Datum, field_type: &FieldType) -> Vec<u8> {
     }
 }
 
-/// The type of a value's text: strings keep their collation, the rest takes `connection`.
+/// Returns the type of a value converted to a string. Strings keep their collation; other types get
+/// `connection`.
 #[must_use]
 pub fn text_type(field_type: &FieldType, connection: Collation) -> FieldType {
     let collation = if field_type.has_charset() { field_type.collation } else { connection };

@@ -1,4 +1,4 @@
-//! MySQL's types: what a value is, how it is written, converted, compared and stored.
+//! MySQL data types: value representation, formatting, conversion, comparison and column assignment.
 
 mod archive;
 pub mod charset;

@@ -1,15 +1,15 @@
-//! Numbers in text: MySQL's reading of number-like strings and its writing of DOUBLE and FLOAT.
+//! Parsing of numeric strings and formatting of DOUBLE and FLOAT, as in MySQL.
 
 use super::decimal::Decimal;
 
-/// How much of a text was a number.
+/// The portion of a string that was parsed as a number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Used {
-    /// All of it, but for surrounding white space.
+    /// The entire string, apart from surrounding whitespace.
     All,
-    /// A beginning of it.
+    /// Only a prefix.
     Prefix,
-    /// Nothing.
+    /// The string does not start with a number.
     Nothing,
 }
 
@@ -21,7 +21,7 @@ fn used(rest: &str) -> Used {
     if trim_start(rest).is_empty() { Used::All } else { Used::Prefix }
 }
 
-/// Length of the longest beginning that is a floating point number.
+/// Returns the length of the longest prefix that is a floating-point number.
 fn float_prefix_len(bytes: &[u8]) -> usize {
     let digits = |from: usize| bytes[from..].iter().take_while(|b| b.is_ascii_digit()).count();
     let mut at = usize::from(matches!(bytes.first(), Some(b'+' | b'-')));
@@ -45,7 +45,7 @@ fn float_prefix_len(bytes: &[u8]) -> usize {
     at
 }
 
-/// Reads a DOUBLE; values beyond its range become the largest.
+/// Parses a DOUBLE. Out-of-range values saturate.
 #[must_use]
 pub fn parse_f64(text: &str) -> (f64, Used) {
     let text = trim_start(text);
@@ -60,7 +60,7 @@ pub fn parse_f64(text: &str) -> (f64, Used) {
     (value, used(&text[len..]))
 }
 
-/// Reads a DECIMAL.
+/// Parses a DECIMAL.
 #[must_use]
 pub fn parse_decimal(text: &str) -> (Decimal, Used) {
     let text = trim_start(text);
@@ -70,18 +70,18 @@ pub fn parse_decimal(text: &str) -> (Decimal, Used) {
     }
 }
 
-/// An integer read from text, before it is fitted to a type.
+/// An integer parsed from a string, before range checking.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ParsedInt {
     pub negative: bool,
-    /// The digits' value, at most u64::MAX.
+    /// Absolute value, saturated at `u64::MAX`.
     pub magnitude: u64,
     /// The digits did not fit u64.
     pub overflow: bool,
     pub used: Used,
 }
 
-/// Reads digits only, as CAST(… AS SIGNED) does: `1.9` and `1e3` are 1, with the rest unused.
+/// Parses an integer prefix, as CAST(… AS SIGNED) does. `1.9` and `1e3` both yield 1.
 #[must_use]
 pub fn parse_int(text: &str) -> ParsedInt {
     let text = trim_start(text);
@@ -105,7 +105,7 @@ fn parsed_overflow(digits: &str) -> bool {
     digits.parse::<u64>().is_err()
 }
 
-/// Shortest digits of a finite positive number and the exponent of the first: `(“15”, 0)` is 1.5.
+/// Splits scientific notation into its digits and exponent. For example, `1.5e0` yields `("15", 0)`.
 fn shortest_digits(text: &str) -> (String, i32) {
     let (mantissa, exponent) = text.split_once('e').unwrap_or((text, "0"));
     let digits: String = mantissa.chars().filter(char::is_ascii_digit).collect();
@@ -118,7 +118,7 @@ fn format_digits(digits: &str, exponent: i32, negative: bool) -> String {
         out.push('-');
     }
     let count = digits.len() as i32;
-    // MySQL's my_gcvt writes scientific form where the plain form would take more room.
+    // Like MySQL's `my_gcvt`, use scientific notation for very large and very small numbers.
     if !(-15..15).contains(&exponent) {
         out.push_str(&digits[..1]);
         if count > 1 {
@@ -142,7 +142,7 @@ fn format_digits(digits: &str, exponent: i32, negative: bool) -> String {
     out
 }
 
-/// A DOUBLE as MySQL prints it.
+/// Formats a DOUBLE as MySQL does.
 #[must_use]
 pub fn format_f64(value: f64) -> String {
     if value == 0.0 {
@@ -152,7 +152,7 @@ pub fn format_f64(value: f64) -> String {
     format_digits(&digits, exponent, value < 0.0)
 }
 
-/// A FLOAT as MySQL prints it: at most six significant digits.
+/// Formats a FLOAT as MySQL does, with at most six significant digits.
 #[must_use]
 pub fn format_f32(value: f32) -> String {
     if value == 0.0 {
@@ -168,13 +168,13 @@ pub fn format_f32(value: f32) -> String {
     format_digits(digits, exponent, value < 0.0)
 }
 
-/// A FLOAT(M,D) or DOUBLE(M,D): exactly `decimals` digits behind the point.
+/// Formats a FLOAT(M,D) or DOUBLE(M,D) with exactly `decimals` fractional digits.
 #[must_use]
 pub fn format_fixed(value: f64, decimals: u8) -> String {
     format!("{value:.*}", usize::from(decimals))
 }
 
-/// Rounds half to even to an integer, as a DOUBLE becomes an integer.
+/// Rounds half to even, as when a DOUBLE is converted to an integer.
 #[must_use]
 pub fn round_half_even(value: f64) -> f64 {
     value.round_ties_even()

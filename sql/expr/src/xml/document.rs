@@ -1,6 +1,7 @@
-//! A text as nodes in the order of their beginnings. The reader is as lenient as MySQL's: a closing tag must only be as long as its opening one.
+//! XML parser that produces a flat list of nodes in document order. It is as lenient as MySQL's: a closing
+//! tag only needs the same length as its opening tag.
 
-/// What a node is.
+/// The type of an XML node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     Element,
@@ -8,27 +9,27 @@ pub enum Kind {
     Text,
 }
 
-/// A node: where its name, or a text, stands.
+/// An XML node. `start..end` is the byte range of its name or text.
 #[derive(Debug, Clone, Copy)]
 pub struct Node {
     pub kind: Kind,
-    /// The first node is its own parent.
+    /// Index of the parent. The root is its own parent.
     pub parent: usize,
     pub level: usize,
     pub start: usize,
     pub end: usize,
-    /// Where the closing tag ends, without its `>`, or an attribute's value.
+    /// End offset of the closing tag (excluding `>`) or of the attribute value.
     pub closed: usize,
 }
 
-/// The nodes of a text.
+/// A parsed XML document.
 #[derive(Debug)]
 pub struct Document<'a> {
     pub text: &'a str,
     pub nodes: Vec<Node>,
 }
 
-/// Why a text is not XML, and where: line and position in it.
+/// An XML syntax error with its line and position.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BadXml {
     pub line: usize,
@@ -66,7 +67,7 @@ struct Reader<'a> {
     text: &'a str,
     at: usize,
     nodes: Vec<Node>,
-    /// The innermost node that is open.
+    /// The innermost open node.
     open: usize,
 }
 
@@ -77,7 +78,11 @@ fn starts_name(byte: u8) -> bool {
 }
 
 impl<'a> Document<'a> {
-    /// Reads a text.
+    /// Parses an XML document.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the text is not well-formed.
     pub fn parse(text: &'a str) -> Result<Document<'a>> {
         let root = Node { kind: Kind::Element, parent: 0, level: 0, start: 0, end: 0, closed: text.len() };
         let mut reader = Reader { text, at: 0, nodes: vec![root], open: 0 };
@@ -96,7 +101,7 @@ impl<'a> Document<'a> {
         }
     }
 
-    /// The name of an element or attribute, or a text.
+    /// Returns the name of an element or attribute, or the content of a text node.
     #[must_use]
     pub fn content(&self, node: usize) -> &'a str {
         &self.text[self.nodes[node].start..self.nodes[node].end]
@@ -114,7 +119,7 @@ impl Reader<'_> {
         Err(BadXml { line: before.matches('\n').count() + 1, position, message })
     }
 
-    /// The next token and its text without quotes.
+    /// Returns the next token and the byte range of its text without delimiters.
     fn token(&mut self) -> (Tok, usize, usize) {
         self.at += self.rest().len() - self.rest().trim_start_matches([' ', '\t', '\r', '\n']).len();
         let start = self.at;
@@ -227,7 +232,8 @@ impl Reader<'_> {
         Ok(())
     }
 
-    /// What follows a tag's name; answers the token behind. A declaration may hold texts.
+    /// Parses the attributes after a tag name and returns the next token. A declaration may also contain
+    /// strings.
     fn attributes(&mut self, in_declaration: bool) -> Result<Tok> {
         loop {
             let (tok, start, end) = self.token();

@@ -1,5 +1,7 @@
-//! XML as EXTRACTVALUE and UPDATEXML see it: a text as nodes, and XPath expressions as trees. MySQL knows a part of XPath 1.0, with rules of
-//! its own, which are kept: kinds of nodes such as `text()` select nothing, and the siblings' axes are that of children.
+//! XML parsing and XPath for EXTRACTVALUE and UPDATEXML.
+//!
+//! MySQL implements a subset of XPath 1.0 with its own quirks, which are reproduced here: node type tests
+//! such as `text()` do not filter, and the sibling axes behave like the child axis.
 
 mod document;
 mod parse;
@@ -9,7 +11,7 @@ use std::cmp::Ordering;
 pub use document::{BadXml, Document, Kind, Node};
 pub use parse::parse;
 
-/// Where a step goes from a node.
+/// The axis of an XPath location step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Axis {
     Child,
@@ -22,36 +24,38 @@ pub enum Axis {
     Attribute,
 }
 
-/// An expression that means nodes.
+/// An XPath expression that evaluates to a node set.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Nodes {
-    /// The node above all elements.
+    /// The document root.
     Root,
-    /// What a predicate looks at.
+    /// The context node of a predicate.
     Context,
-    /// `*` is every name.
+    /// A location step. The name `*` matches any name.
     Step {
         from: Box<Nodes>,
         axis: Axis,
         name: String,
     },
-    /// Those for which the expression is true.
+    /// The nodes for which a predicate is true.
     Where(Box<Nodes>, Box<Expr>),
-    /// Those at the place that the expression gives, counted among the nodes of one parent.
+    /// The nodes at the position given by an expression, counted per parent.
     At(Box<Nodes>, Box<Expr>),
     Union(Box<Nodes>, Box<Nodes>),
 }
 
+/// An XPath arithmetic operator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Arithmetic {
     Add,
     Subtract,
     Multiply,
-    /// `div`, which gives whole numbers.
+    /// `div`, which is integer division in MySQL.
     Divide,
     Modulo,
 }
 
+/// An XPath comparison operator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Comparison {
     Equal,
@@ -76,7 +80,7 @@ impl Comparison {
     }
 }
 
-/// The functions by name, with the least and the most arguments.
+/// Supported functions, as (name, minimum arguments, maximum arguments).
 const FUNCTIONS: &[(&str, usize, usize)] = &[
     ("boolean", 1, 1),
     ("ceiling", 1, 1),
@@ -96,6 +100,7 @@ const FUNCTIONS: &[(&str, usize, usize)] = &[
     ("true", 0, 0),
 ];
 
+/// An XPath expression.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Expr {
     Nodes(Nodes),
@@ -112,7 +117,7 @@ pub enum Expr {
 }
 
 impl Expr {
-    /// Whether its value is true or false.
+    /// Returns true if the expression has a boolean result.
     #[must_use]
     pub fn is_truth(&self) -> bool {
         match self {

@@ -1,8 +1,9 @@
-//! XPath expressions by recursive descent, with the messages of MySQL, which show the text from the wrong token on.
+//! Recursive-descent XPath parser. Error messages match MySQL's, which quote the text from the offending
+//! token.
 
 use super::{Arithmetic, Axis, Comparison, Expr, FUNCTIONS, Nodes};
 
-/// Levels of parentheses, signs and predicates.
+/// Maximum nesting depth of parentheses, unary minus and predicates.
 const DEPTH_MAX: usize = 100;
 const SHOWN_MAX: usize = 128;
 
@@ -25,9 +26,9 @@ const KINDS: &[&str] = &["comment", "node", "processing-instruction", "text"];
 
 struct Parser<'a> {
     text: &'a str,
-    /// At the beginning of the next token.
+    /// Offset of the next token.
     at: usize,
-    /// What `.` and names begin from.
+    /// The node set that `.` and relative paths start from.
     context: Nodes,
     in_predicate: bool,
     depth: usize,
@@ -35,7 +36,11 @@ struct Parser<'a> {
 
 type Result<T> = std::result::Result<T, String>;
 
-/// Reads an expression; the error is MySQL's text.
+/// Parses an XPath expression.
+///
+/// # Errors
+///
+/// Returns MySQL's error message for invalid or unsupported syntax.
 pub fn parse(text: &str) -> Result<Expr> {
     let mut parser = Parser { text, at: 0, context: Nodes::Root, in_predicate: false, depth: 0 };
     parser.skip_blanks();
@@ -86,7 +91,7 @@ impl<'a> Parser<'a> {
         if self.eat(sign) { Ok(()) } else { self.wrong() }
     }
 
-    /// Bytes of the name that is next.
+    /// Returns the length in bytes of the next name.
     fn name_length(&self) -> usize {
         let is_part = |(place, c): &(usize, char)| {
             c.is_alphabetic() || *c == '_' || (*place > 0 && (c.is_ascii_digit() || "-.".contains(*c)))
@@ -94,7 +99,7 @@ impl<'a> Parser<'a> {
         self.rest().char_indices().take_while(is_part).map(|(_, c)| c.len_utf8()).sum()
     }
 
-    /// An operator that is written as a word.
+    /// Consumes an operator keyword such as `and`.
     fn eat_word(&mut self, word: &str) -> bool {
         let found = &self.rest()[..self.name_length()] == word;
         if found {
@@ -219,7 +224,8 @@ impl<'a> Parser<'a> {
         self.steps(from).map(Expr::Nodes)
     }
 
-    /// What is no path: a value, a call, or something in parentheses.
+    /// Parses a primary expression: a literal, variable, function call or parenthesized expression. Returns
+    /// `None` for a location path.
     fn primary(&mut self) -> Result<Option<Expr>> {
         let Some(first) = self.rest().bytes().next() else { return self.wrong() };
         Ok(Some(match first {

@@ -1,5 +1,5 @@
-//! Aggregates over the rows (1, 2, 3.50, 1.5, 'a'), (2, 3, 4.25, 2.5, 'B'), NULLs, (3, 3, 1.25, 1.5, 'a'), with the values that a real
-//! MySQL gave: in one go, and as partial results that are merged.
+//! Tests aggregates against results from a real MySQL, in one phase and as merged partial results. The rows
+//! are (1, 2, 3.50, 1.5, 'a'), (2, 3, 4.25, 2.5, 'B'), all NULLs and (3, 3, 1.25, 1.5, 'a').
 
 use std::sync::Arc;
 
@@ -79,7 +79,8 @@ fn show(array: &dyn Array, field_type: &FieldType) -> String {
     if value.is_null() { "NULL".into() } else { to_text(&value, field_type) }
 }
 
-/// The result over the batch: whole, merged from two partial results, and through the grouped form; all must agree.
+/// Runs an aggregate in one phase, in two phases and with the groups accumulator, and checks that the results
+/// agree.
 fn run(call: AggregateCall) -> String {
     let ctx = Arc::new(EvalContext::default());
     let aggregate = agg::resolve(&ctx, call).unwrap();

@@ -1,4 +1,4 @@
-//! Stored forms and orders, on random values: what is encoded decodes to itself, and byte order is MySQL's order.
+//! Randomized tests of the storage encodings: values round-trip, and byte order matches MySQL's order.
 
 use std::sync::Arc;
 
@@ -152,7 +152,7 @@ fn rows_decode_to_what_was_encoded() {
         }
         assert_eq!(view.datum(9_999, &types[0], &Datum::Int(7)).unwrap(), Datum::Int(7));
         for cut in 0..encoded.len().min(40) {
-            // A row that was cut short is refused or reads as something, but never panics.
+            // Decoding a truncated row may fail or return garbage, but must not panic.
             if let Ok(view) = RowView::new(&encoded[..cut]) {
                 types.iter().enumerate().for_each(|(i, t)| drop(view.datum(id(i), t, &Datum::Null)));
             }

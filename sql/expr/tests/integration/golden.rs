@@ -1,5 +1,8 @@
-//! Expressions with the values that a real MySQL gave for them: `tests/golden/expressions/*.txt`, one `expression <tab> value` a line, where an
-//! error is `ERROR number`. Each is evaluated for one row, and again over a batch in which its constants are columns.
+//! Golden tests of expressions against results from a real MySQL.
+//!
+//! Each line of `tests/golden/expressions/*.txt` is `expression <tab> value`, where an error is written
+//! `ERROR number`. Every expression is evaluated for one row, and again over a batch with its constants
+//! turned into columns.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -121,8 +124,9 @@ fn assign(strict: bool, column_type: &str, text: &str) -> String {
     }
 }
 
-/// `tests/golden/assign.txt`: type, value, then what INSERT into a column `c` of that type did in strict mode and without any mode:
-/// the value stored, with the number of the first warning, or the error.
+/// Each line of `tests/golden/assign.txt` has a column type, a value, and the results of inserting it into a
+/// column `c` in strict mode and with an empty `sql_mode`. A result is the stored value with the first
+/// warning code, or the error.
 #[test]
 fn columns_take_values_as_mysql_does() {
     let path = PathBuf::from(std::env::var("CARGO_MANIFEST_DIR").expect("run by cargo"))

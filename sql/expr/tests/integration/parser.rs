@@ -1,8 +1,8 @@
-//! Just enough of SQL's expression grammar to write tests in it.
+//! A minimal SQL expression parser for tests.
 
 use rutile_expr::{Collation, EvalContext, Expr, FieldType, MysqlType, Result, registry};
 
-/// Reads one expression or type.
+/// Parses one expression or column type.
 struct Parser<'a> {
     ctx: &'a EvalContext,
     tokens: Vec<Token>,
@@ -122,7 +122,7 @@ impl Parser<'_> {
         Expr::string(value, self.ctx.connection_collation)
     }
 
-    /// Binding power and name of the operator ahead.
+    /// Returns the binding power and name of the next infix operator.
     fn infix(&self) -> Option<(u8, String)> {
         let name = match self.peek()? {
             Token::Word(w) | Token::Op(w) => w.clone(),
@@ -406,7 +406,7 @@ impl Parser<'_> {
     }
 }
 
-/// Reads an expression.
+/// Parses an expression.
 pub fn parse(ctx: &EvalContext, text: &str) -> Result<Expr> {
     let mut parser = Parser { ctx, tokens: tokenize(text), at: 0 };
     let expr = parser.expr(0)?;
@@ -414,7 +414,7 @@ pub fn parse(ctx: &EvalContext, text: &str) -> Result<Expr> {
     Ok(expr)
 }
 
-/// Reads a column type: `int unsigned`, `varchar(10)`, `enum('a','b')`.
+/// Parses a column type such as `int unsigned`, `varchar(10)` or `enum('a','b')`.
 pub fn parse_type(ctx: &EvalContext, text: &str) -> FieldType {
     let mut parser = Parser { ctx, tokens: tokenize(text), at: 0 };
     parser.column_type()

@@ -1,7 +1,8 @@
-//! Transactions, settings, SHOW, accounts and the other statements about the server.
+//! AST of administrative statements: transactions, SET, SHOW, account management and other server statements.
 
 use super::{Expr, Ident, ObjectName, Statement, VarScope};
 
+/// `BEGIN` or `START TRANSACTION`.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Begin {
     /// `READ ONLY` (true) or `READ WRITE` (false)
@@ -18,6 +19,7 @@ pub struct EndTransaction {
     pub release: Option<bool>,
 }
 
+/// The lock type in `LOCK TABLES`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TableLock {
     Read,
@@ -30,8 +32,8 @@ pub enum TableLock {
 pub enum SetItem {
     /// `@name = expr`
     User { name: String, value: Expr },
-    /// `[GLOBAL | SESSION | …] name = expr`. A bare word on the right (`SET sql_mode = ansi`) is a string literal
-    /// unless it is a keyword of its own; `DEFAULT` is `None`.
+    /// `[GLOBAL | SESSION | …] name = expr`. A bare word on the right (`SET sql_mode = ansi`) is a string
+    /// literal unless it is a keyword. `DEFAULT` is `None`.
     System { scope: Option<VarScope>, name: String, value: Option<Expr> },
     /// `NAMES charset [COLLATE c]`; `None` is DEFAULT.
     Names { charset: Option<String>, collate: Option<String> },
@@ -39,6 +41,7 @@ pub enum SetItem {
     CharacterSet(Option<String>),
 }
 
+/// `SET [GLOBAL | SESSION] TRANSACTION …`
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SetTransaction {
     pub scope: Option<VarScope>,
@@ -46,6 +49,7 @@ pub struct SetTransaction {
     pub read_only: Option<bool>,
 }
 
+/// A transaction isolation level as written in SQL.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Isolation {
     ReadUncommitted,
@@ -55,7 +59,7 @@ pub enum Isolation {
 }
 
 impl Isolation {
-    /// As the variable `transaction_isolation` spells it.
+    /// Returns the level as the `transaction_isolation` variable spells it.
     pub fn name(self) -> &'static str {
         match self {
             Self::ReadUncommitted => "READ-UNCOMMITTED",
@@ -66,11 +70,12 @@ impl Isolation {
     }
 }
 
+/// `SET PASSWORD`
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SetPassword {
-    /// Nothing: the current user.
+    /// `None` means the current user.
     pub user: Option<Account>,
-    /// Nothing: `TO RANDOM`.
+    /// `None` means `TO RANDOM`.
     pub password: Option<String>,
     pub replace: Option<String>,
     pub retain_current: bool,
@@ -88,22 +93,25 @@ pub struct Analyze {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HistogramClause {
     pub columns: Vec<Ident>,
-    /// `None`: drop.
+    /// `None` means `DROP HISTOGRAM`.
     pub buckets: Option<u32>,
 }
 
+/// A `SHOW` statement.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Show {
     pub what: ShowWhat,
     pub filter: Option<ShowFilter>,
 }
 
+/// The `LIKE` or `WHERE` clause of `SHOW`.
 #[derive(Debug, Clone, PartialEq)]
 pub enum ShowFilter {
     Like(Vec<u8>),
     Where(Expr),
 }
 
+/// The kind of `SHOW` statement.
 #[derive(Debug, Clone, PartialEq)]
 pub enum ShowWhat {
     /// `SHOW [GLOBAL | SESSION] BINDINGS`
@@ -138,7 +146,7 @@ pub enum ShowWhat {
         name: Ident,
     },
     CreateUser(Option<Account>),
-    /// PROCEDURE, FUNCTION, TRIGGER, EVENT (upper case) and its name.
+    /// `SHOW CREATE PROCEDURE | FUNCTION | TRIGGER | EVENT name`; `kind` is in upper case.
     CreateRoutine {
         kind: &'static str,
         name: ObjectName,
@@ -168,7 +176,7 @@ pub enum ShowWhat {
     },
     CharacterSet,
     Collation,
-    /// Nothing: the current user.
+    /// `SHOW GRANTS`; a `user` of `None` means the current user.
     Grants {
         user: Option<Account>,
         using: Vec<Account>,
@@ -191,7 +199,7 @@ pub enum ShowWhat {
     ReplicaStatus,
     Profiles,
     Profile,
-    /// `ADMIN SHOW DDL JOBS [n]`: so many of those that are over.
+    /// `ADMIN SHOW DDL JOBS [n]`; `limit` is the number of finished jobs to list.
     DdlJobs {
         limit: Option<u64>,
     },
@@ -199,43 +207,48 @@ pub enum ShowWhat {
     Tasks {
         kind: &'static str,
     },
-    /// `STATS_META`: rows of tables, and how many of them changed.
+    /// `STATS_META`: row count and modified row count per table.
     StatsMeta,
-    /// `STATS_HISTOGRAMS`: what is known of columns.
+    /// `STATS_HISTOGRAMS`: column statistics.
     StatsHistograms,
-    /// `STATS_HEALTHY`: how far that still holds.
+    /// `STATS_HEALTHY`: how up to date each table's statistics are.
     StatsHealthy,
 }
 
+/// An `EXPLAIN` statement.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Explain {
     pub analyze: bool,
-    /// In upper case: TRADITIONAL, JSON, TREE …
+    /// Format name in upper case: TRADITIONAL, JSON, TREE, …
     pub format: Option<String>,
-    /// The byte of the text where the statement to be explained begins.
+    /// Byte offset of the explained statement in the SQL text.
     pub at: usize,
     pub target: ExplainTarget,
 }
 
+/// The subject of `EXPLAIN`: a statement, or `FOR CONNECTION id`.
 #[derive(Debug, Clone, PartialEq)]
 pub enum ExplainTarget {
     Statement(Statement),
     Connection(u64),
 }
 
+/// The source of the SQL text in `PREPARE … FROM`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PrepareSource {
     Text(Vec<u8>),
     UserVar(String),
 }
 
+/// `KILL [CONNECTION | QUERY] id`
 #[derive(Debug, Clone, PartialEq)]
 pub struct Kill {
-    /// `KILL QUERY` rather than the connection.
+    /// True for `KILL QUERY`, false for `KILL CONNECTION`.
     pub query: bool,
     pub id: Expr,
 }
 
+/// One option of `FLUSH`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum FlushWhat {
     Privileges,
@@ -245,11 +258,12 @@ pub enum FlushWhat {
         names: Vec<ObjectName>,
         read_lock: bool,
     },
-    /// `[kind] LOGS`, and the other things that have no meaning here: the text in upper case.
+    /// `[kind] LOGS` and other options that have no effect in Rutile, as upper-case text.
     Other(String),
 }
 
-/// What is done with a plan's binding; statements as they are written.
+/// A statement that creates, drops, enables or disables a plan binding. The bound statements are stored as
+/// written.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Bind {
     pub global: bool,
@@ -259,6 +273,7 @@ pub struct Bind {
     pub digest: Option<String>,
 }
 
+/// The operation of a plan binding statement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BindVerb {
     Create,
@@ -267,6 +282,7 @@ pub enum BindVerb {
     Enable(bool),
 }
 
+/// The operation of a table maintenance statement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MaintenanceVerb {
     Check,
@@ -276,7 +292,7 @@ pub enum MaintenanceVerb {
 }
 
 impl MaintenanceVerb {
-    /// In the lower case of the result column `Op`.
+    /// Returns the lower-case name shown in the `Op` result column.
     pub fn name(self) -> &'static str {
         match self {
             Self::Check => "check",
@@ -287,24 +303,24 @@ impl MaintenanceVerb {
     }
 }
 
-/// What is asked of jobs.
+/// A control request for DDL jobs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum JobVerb {
     Cancel,
     Pause,
     Resume,
-    /// So many rows a second at most; 0 for any number.
+    /// Limits the jobs to this many rows per second; 0 means unlimited.
     Limit(u64),
 }
 
-/// `ADMIN …`, but for what it shows.
+/// `ADMIN …` statements other than `ADMIN SHOW`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Admin {
     /// `CANCEL | PAUSE | RESUME DDL JOBS id, …`, `ALTER DDL JOBS id, … MAX_ROWS_PER_SECOND = n`
     Jobs { verb: JobVerb, ids: Vec<u64> },
     /// `CHECK TABLE table, …`, `CHECK INDEX table index`
     Check { tables: Vec<ObjectName>, index: Option<Ident> },
-    /// `NOTE IMPORT id subject done OF total [end]`: a client tells how far it is.
+    /// `NOTE IMPORT id subject done OF total [end]`: a client reports the progress of an import.
     Import { id: u64, subject: String, done: u64, total: u64, end: Option<String> },
 }
 
@@ -313,7 +329,7 @@ pub enum Admin {
 pub struct Account {
     pub user: String,
     pub host: String,
-    /// `CURRENT_USER[()]` was written: user and host are empty.
+    /// True if `CURRENT_USER[()]` was written; `user` and `host` are then empty.
     pub current: bool,
 }
 
@@ -323,7 +339,7 @@ impl std::fmt::Display for Account {
     }
 }
 
-/// How an account proves itself.
+/// The authentication clause of an account (`IDENTIFIED …`).
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct AuthOption {
     pub plugin: Option<String>,
@@ -344,7 +360,7 @@ pub struct CreateUser {
     pub if_clause: bool,
     pub users: Vec<(Account, AuthOption)>,
     pub default_roles: Option<SetRole>,
-    /// What stands behind REQUIRE, if it stands there.
+    /// The REQUIRE clause, if present.
     pub require: Option<Vec<Requirement>>,
     pub limits: Vec<(UserLimit, u64)>,
     pub password_options: Vec<PasswordOption>,
@@ -353,7 +369,7 @@ pub struct CreateUser {
     pub attribute: Option<String>,
 }
 
-/// One part of REQUIRE; none is NONE.
+/// One TLS option of REQUIRE. An empty list means `REQUIRE NONE`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Requirement {
     Ssl,
@@ -363,7 +379,7 @@ pub enum Requirement {
     Subject(String),
 }
 
-/// What an account may use of a server.
+/// A per-account resource limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum UserLimit {
     QueriesPerHour,
@@ -372,7 +388,7 @@ pub enum UserLimit {
     Connections,
 }
 
-/// How long a password is good for, and what the next one must be like. `None` is DEFAULT.
+/// A password expiration, reuse or account locking option. `None` means DEFAULT.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PasswordOption {
     /// PASSWORD EXPIRE
@@ -391,7 +407,7 @@ pub enum PasswordOption {
     LockDays(Option<u64>),
 }
 
-/// What a grant is about.
+/// The privilege level of GRANT or REVOKE (the ON clause).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum GrantLevel {
     /// `*.*`
@@ -415,6 +431,7 @@ pub struct Privilege {
     pub columns: Vec<Ident>,
 }
 
+/// `GRANT privileges ON level TO accounts`
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Grant {
     pub privileges: Vec<Privilege>,
@@ -425,16 +442,18 @@ pub struct Grant {
     pub as_user: Option<(Account, Option<SetRole>)>,
 }
 
+/// `REVOKE privileges [ON level] FROM accounts`
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Revoke {
     pub if_exists: bool,
-    /// `ALL` with `GRANT OPTION` and no level: everything.
+    /// `ALL` with `GRANT OPTION` and no level revokes all privileges at all levels.
     pub privileges: Vec<Privilege>,
     pub level: Option<GrantLevel>,
     pub from: Vec<Account>,
     pub ignore_unknown: bool,
 }
 
+/// The role list of `SET ROLE` and `SET DEFAULT ROLE`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SetRole {
     Default,

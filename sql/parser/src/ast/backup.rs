@@ -11,6 +11,7 @@ pub struct Backup {
     pub options: BackupOptions,
 }
 
+/// The operation of a BACKUP or RESTORE statement.
 #[derive(Debug, Clone, PartialEq)]
 pub enum BackupVerb {
     Take(BackupKind),
@@ -23,15 +24,17 @@ pub enum BackupVerb {
     },
 }
 
+/// The kind of backup to create.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BackupKind {
     Full,
-    /// What has changed since the last one at that place.
+    /// The changes since the last backup at the same URL.
     Incremental,
-    /// The same, and from then on every change.
+    /// An incremental backup, followed by a continuous log of all later changes.
     Continuous,
 }
 
+/// The objects to back up or restore.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum BackupOf {
     /// `DATABASE *`
@@ -40,6 +43,7 @@ pub enum BackupOf {
     Tables(Vec<ObjectName>),
 }
 
+/// Options of BACKUP and RESTORE.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct BackupOptions {
     /// `RATE_LIMIT = n MB/SECOND`
@@ -47,8 +51,8 @@ pub struct BackupOptions {
     pub concurrency: Option<u64>,
     /// `ENCRYPTION_PASSWORD = text`
     pub password: Option<String>,
-    /// `KEEP_VERSIONS = n HOUR`: for the next incremental backup.
+    /// `KEEP_VERSIONS = n HOUR`: how long to retain old versions for the next incremental backup.
     pub keep_hours: Option<u64>,
-    /// `WITHOUT LOG`: no further than the last full or incremental backup.
+    /// `WITHOUT LOG`: restore only up to the last full or incremental backup.
     pub without_log: bool,
 }

@@ -1,4 +1,4 @@
-//! Statements that change the schema.
+//! AST of DDL statements.
 
 use super::{
     ColumnName, Expr, Ident, MaintenanceVerb, ObjectName, PartitionAction, PartitionClause, PartitionNames,
@@ -9,7 +9,8 @@ use super::{
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DataType {
     pub name: TypeName,
-    /// Display width, length in characters or bytes, precision, or fractional seconds; what is written in parentheses first.
+    /// The first number in parentheses: display width, length in characters or bytes, precision, or
+    /// fractional seconds.
     pub length: Option<u64>,
     /// The second number in parentheses.
     pub decimals: Option<u64>,
@@ -25,7 +26,7 @@ pub struct DataType {
 }
 
 impl DataType {
-    /// The type with no length or attribute.
+    /// Creates a type with no length or attributes.
     pub fn plain(name: TypeName) -> Self {
         Self {
             name,
@@ -86,6 +87,7 @@ pub enum TypeName {
     Unsigned,
 }
 
+/// A spatial data type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum GeometryKind {
     Geometry,
@@ -107,6 +109,7 @@ pub struct DatabaseOptions {
     pub read_only: Option<bool>,
 }
 
+/// `CREATE DATABASE`
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CreateDatabase {
     pub if_not_exists: bool,
@@ -114,19 +117,22 @@ pub struct CreateDatabase {
     pub options: DatabaseOptions,
 }
 
+/// `ALTER DATABASE`
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AlterDatabase {
-    /// Nothing: the current database.
+    /// `None` means the current database.
     pub name: Option<Ident>,
     pub options: DatabaseOptions,
 }
 
+/// `DROP DATABASE`
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DropDatabase {
     pub if_exists: bool,
     pub name: Ident,
 }
 
+/// `CREATE [TEMPORARY] TABLE`
 #[derive(Debug, Clone, PartialEq)]
 pub struct CreateTable {
     pub temporary: bool,
@@ -148,6 +154,7 @@ pub struct CreateSelect {
     pub query: Box<Query>,
 }
 
+/// A column definition.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ColumnDef {
     pub name: Ident,
@@ -195,6 +202,7 @@ pub enum ColumnOption {
     Srid(u64),
 }
 
+/// The `REFERENCES` clause of a foreign key.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Reference {
     pub table: ObjectName,
@@ -204,6 +212,7 @@ pub struct Reference {
     pub on_update: Option<ReferenceAction>,
 }
 
+/// The action of `ON DELETE` or `ON UPDATE`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReferenceAction {
     Restrict,
@@ -213,6 +222,7 @@ pub enum ReferenceAction {
     SetDefault,
 }
 
+/// A table-level index or constraint definition.
 #[derive(Debug, Clone, PartialEq)]
 pub enum TableConstraint {
     Index(IndexDef),
@@ -224,12 +234,14 @@ pub enum TableConstraint {
 #[derive(Debug, Clone, PartialEq)]
 pub struct IndexDef {
     pub kind: IndexKind,
-    /// Nothing: MySQL names it after its first column. For PRIMARY KEY ignored. A `CONSTRAINT name` counts too.
+    /// The index name, or else the `CONSTRAINT` name. If `None`, the index is named after its first column,
+    /// as in MySQL. Ignored for PRIMARY KEY.
     pub name: Option<Ident>,
     pub columns: Vec<IndexColumn>,
     pub options: IndexOptions,
 }
 
+/// The kind of an index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum IndexKind {
     Primary,
@@ -239,12 +251,14 @@ pub enum IndexKind {
     Spatial,
 }
 
+/// One key part of an index, with its sort direction.
 #[derive(Debug, Clone, PartialEq)]
 pub struct IndexColumn {
     pub part: IndexPart,
     pub desc: bool,
 }
 
+/// A key part: a column or an expression.
 #[derive(Debug, Clone, PartialEq)]
 pub enum IndexPart {
     /// `name[(prefix length)]`
@@ -253,6 +267,7 @@ pub enum IndexPart {
     Expr { expr: Box<Expr>, text: String },
 }
 
+/// Options of an index definition.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct IndexOptions {
     /// `BTREE` or `HASH`, in upper case.
@@ -261,10 +276,11 @@ pub struct IndexOptions {
     pub invisible: Option<bool>,
     pub key_block_size: Option<u64>,
     pub parser: Option<Ident>,
-    /// Not written: a foreign key needs it.
+    /// True if the index was not written but added implicitly for a foreign key.
     pub generated: bool,
 }
 
+/// A table option of CREATE TABLE or ALTER TABLE.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TableOption {
     Engine(String),
@@ -273,7 +289,7 @@ pub enum TableOption {
     Collate(String),
     Comment(String),
     RowFormat(String),
-    /// Options that MySQL accepts and that change nothing here: name in upper case and value as written.
+    /// An option that MySQL accepts and Rutile ignores: the name in upper case and the value as written.
     Other {
         name: String,
         value: String,
@@ -287,6 +303,7 @@ pub struct RecoverTable {
     pub to: Option<Ident>,
 }
 
+/// `ALTER TABLE`
 #[derive(Debug, Clone, PartialEq)]
 pub struct AlterTable {
     pub table: ObjectName,
@@ -294,7 +311,8 @@ pub struct AlterTable {
 }
 
 impl AlterTable {
-    /// What it does to partitions that there are; PARTITION BY goes with other actions.
+    /// Returns the action on existing partitions, if any. PARTITION BY and REMOVE PARTITIONING are excluded,
+    /// as they can be combined with other actions.
     pub fn partition_action(&self) -> Option<&PartitionAction> {
         self.actions.iter().find_map(|action| match action {
             AlterAction::Partition(PartitionAction::By(_) | PartitionAction::Remove) => None,
@@ -303,7 +321,8 @@ impl AlterTable {
         })
     }
 
-    /// The verb, if it only looks after partitions and answers as CHECK TABLE does, and which ones; without a verb it is ANALYZE.
+    /// Returns the operation and its partitions if this is a partition maintenance statement, which returns a
+    /// result set like CHECK TABLE. An operation of `None` means ANALYZE.
     pub fn maintains_partitions(&self) -> Option<(Option<MaintenanceVerb>, &PartitionNames)> {
         match self.partition_action()? {
             PartitionAction::Maintain(verb, names) => Some((Some(*verb), names)),
@@ -313,12 +332,14 @@ impl AlterTable {
     }
 }
 
+/// `FIRST` or `AFTER column`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ColumnPosition {
     First,
     After(Ident),
 }
 
+/// One clause of ALTER TABLE.
 #[derive(Debug, Clone, PartialEq)]
 pub enum AlterAction {
     AddColumn {
@@ -331,7 +352,7 @@ pub enum AlterAction {
     DropPrimaryKey,
     DropForeignKey(Ident),
     DropCheck(Ident),
-    /// `DROP CONSTRAINT name`, whatever it names.
+    /// `DROP CONSTRAINT name`, for any kind of constraint.
     DropConstraint(Ident),
     AlterCheck {
         name: Ident,
@@ -376,18 +397,19 @@ pub enum AlterAction {
     },
     Option(TableOption),
     OrderBy(Vec<ColumnName>),
-    /// `DISABLE KEYS` / `ENABLE KEYS`, which change nothing here.
+    /// `DISABLE KEYS` or `ENABLE KEYS`; both are ignored.
     Keys {
         enable: bool,
     },
     Force,
-    /// The words as written.
+    /// `ALGORITHM = value`, with the value as written.
     Algorithm(String),
     Lock(String),
     Validation(bool),
     Partition(PartitionAction),
 }
 
+/// `DROP TABLE` or `DROP VIEW`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DropTable {
     pub temporary: bool,
@@ -395,6 +417,7 @@ pub struct DropTable {
     pub names: Vec<ObjectName>,
 }
 
+/// `CREATE INDEX`
 #[derive(Debug, Clone, PartialEq)]
 pub struct CreateIndex {
     pub table: ObjectName,
@@ -403,6 +426,7 @@ pub struct CreateIndex {
     pub online: Vec<AlterAction>,
 }
 
+/// `DROP INDEX`
 #[derive(Debug, Clone, PartialEq)]
 pub struct DropIndex {
     pub table: ObjectName,

@@ -1,4 +1,4 @@
-//! Statements that change rows.
+//! AST of DML statements.
 
 use super::{ColumnName, Expr, Ident, Limit, ObjectName, OrderItem, Query, TableRef, With};
 
@@ -10,9 +10,10 @@ pub struct Insert {
     pub priority: Priority,
     pub table: ObjectName,
     pub partitions: Vec<Ident>,
-    /// Empty: all columns in order. The `SET a = 1` form is turned into one row of values.
+    /// The target columns; empty means all columns in order. The `SET a = 1` form is converted to one row of
+    /// values.
     pub columns: Vec<Ident>,
-    /// Whether columns were named.
+    /// Whether a column list was written.
     pub has_columns: bool,
     pub source: InsertSource,
     /// `AS row [(columns)]` before ON DUPLICATE KEY UPDATE.
@@ -20,6 +21,7 @@ pub struct Insert {
     pub on_duplicate: Vec<Assignment>,
 }
 
+/// The rows to insert: a VALUES list or a query.
 #[derive(Debug, Clone, PartialEq)]
 pub enum InsertSource {
     /// A value `DEFAULT` is `Expr::Default(None)`.
@@ -27,6 +29,7 @@ pub enum InsertSource {
     Query(Box<Query>),
 }
 
+/// The priority modifier: `LOW_PRIORITY`, `HIGH_PRIORITY` or `DELAYED`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Priority {
     #[default]
@@ -36,6 +39,7 @@ pub enum Priority {
     Delayed,
 }
 
+/// `column = value`
 #[derive(Debug, Clone, PartialEq)]
 pub struct Assignment {
     pub column: ColumnName,
@@ -85,14 +89,16 @@ pub struct LoadData {
     pub assignments: Vec<Assignment>,
 }
 
+/// How LOAD DATA handles duplicate keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LoadConflict {
-    /// Nothing written: an error (or, with LOCAL, as IGNORE).
+    /// The default: a duplicate key is an error (with LOCAL, it is ignored).
     Error,
     Replace,
     Ignore,
 }
 
+/// The destination of one input field of LOAD DATA.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LoadTarget {
     Column(Ident),

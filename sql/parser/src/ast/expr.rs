@@ -1,8 +1,8 @@
-//! Expressions.
+//! AST of expressions.
 
 use super::{DataType, Ident, JsonValue, Query, Window};
 
-/// A value written in the text.
+/// A literal value.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Literal {
     Null,
@@ -43,7 +43,7 @@ impl Literal {
     }
 }
 
-/// Which standard temporal literal.
+/// The type of a standard SQL temporal literal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TemporalKind {
     Date,
@@ -78,12 +78,13 @@ impl std::fmt::Display for ColumnName {
     }
 }
 
-/// An expression. Chains of one `AND` or `OR` are built balanced, so their depth grows with the logarithm.
+/// An expression. Chains of `AND` or `OR` are built as balanced trees, so their depth is logarithmic in their
+/// length.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Expr {
     Literal(Literal),
     Column(ColumnName),
-    /// The `?` with this number, from 0.
+    /// A `?` parameter marker with its zero-based index.
     Param(usize),
     /// `@name`
     UserVar(String),
@@ -220,7 +221,7 @@ pub enum Expr {
 #[derive(Debug, Clone, PartialEq)]
 pub struct Function {
     pub schema: Option<Ident>,
-    /// As written.
+    /// The function name as written.
     pub name: Ident,
     pub args: Vec<Expr>,
     /// `COUNT(*)`
@@ -234,7 +235,7 @@ pub struct Function {
 }
 
 impl Function {
-    /// A plain call.
+    /// Creates a call with no modifiers.
     pub fn call(name: impl Into<String>, args: Vec<Expr>) -> Expr {
         Expr::Function(Box::new(Function {
             schema: None,
@@ -249,7 +250,7 @@ impl Function {
     }
 }
 
-/// What follows `OVER`.
+/// The `OVER` clause: a window name or specification.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Over {
     Name(Ident),
@@ -306,13 +307,13 @@ pub enum BinaryOp {
 }
 
 impl BinaryOp {
-    /// Whether it is a comparison that gives a truth value.
+    /// Returns whether this is a comparison operator.
     pub fn is_comparison(self) -> bool {
         use BinaryOp::*;
         matches!(self, Eq | NullSafeEq | Ne | Lt | Le | Gt | Ge)
     }
 
-    /// How it is written.
+    /// Returns the operator's SQL spelling.
     pub fn symbol(self) -> &'static str {
         use BinaryOp::*;
         match self {
@@ -345,6 +346,7 @@ impl BinaryOp {
     }
 }
 
+/// The truth value in `IS [NOT] TRUE | FALSE | UNKNOWN`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Truth {
     True,
@@ -352,6 +354,7 @@ pub enum Truth {
     Unknown,
 }
 
+/// The side from which `TRIM` removes characters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TrimSide {
     Both,
@@ -359,6 +362,7 @@ pub enum TrimSide {
     Trailing,
 }
 
+/// The search modifier of `MATCH … AGAINST`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MatchMode {
     NaturalLanguage,
@@ -425,7 +429,7 @@ impl IntervalUnit {
         ("YEAR_MONTH", Self::YearMonth),
     ];
 
-    /// The unit with this name in any case; `SQL_TSI_…` prefixes are allowed.
+    /// Parses a unit name, ignoring case and an optional `SQL_TSI_` prefix.
     pub fn from_name(name: &str) -> Option<Self> {
         let name = match name.get(..8) {
             Some(prefix) if prefix.eq_ignore_ascii_case("SQL_TSI_") => &name[8..],
@@ -434,7 +438,7 @@ impl IntervalUnit {
         Self::NAMES.iter().find(|(text, _)| text.eq_ignore_ascii_case(name)).map(|(_, unit)| *unit)
     }
 
-    /// Its name in upper case.
+    /// Returns the unit's name in upper case.
     pub fn name(self) -> &'static str {
         Self::NAMES
             .iter()

@@ -11,6 +11,7 @@ pub struct JsonTable {
     pub alias: Ident,
 }
 
+/// One column definition of JSON_TABLE.
 #[derive(Debug, Clone, PartialEq)]
 pub enum JsonColumn {
     /// `name FOR ORDINALITY`
@@ -23,13 +24,13 @@ pub enum JsonColumn {
     Nested { path: String, columns: Vec<JsonColumn> },
 }
 
-/// What there is instead of a value.
+/// The behavior specified by `ON EMPTY` or `ON ERROR`.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub enum JsonOtherwise {
     #[default]
     Null,
     Error,
-    /// A literal, perhaps with a sign.
+    /// `DEFAULT literal`; the literal may have a sign.
     Default(Expr),
 }
 

@@ -1,22 +1,24 @@
-//! What the names in a query mean. Whoever resolves them notes it by the place of each in its tree, which stays where it is
-//! meanwhile; [`super::print`] writes it down.
+//! Name resolution results for a query.
+//!
+//! The binder records each result under the address of its AST node, so the tree must not move while they are
+//! in use. The `print` module uses them to print the query with fully qualified names.
 
 use std::collections::{BTreeSet, HashMap};
 use std::rc::Rc;
 
 use super::{ColumnName, Function, Ident, Join, ObjectName, Query, SelectItem, TableFactor};
 
-/// What a column's name stands for.
+/// The target of a column reference.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Meaning {
     Column(ColumnName),
-    /// What the select list shows under this title.
+    /// The select list item with this title.
     Title(Ident),
-    /// The expression of the item with this number, from 0.
+    /// The expression of the select list item with this zero-based index.
     Item(usize),
 }
 
-/// The names of one query.
+/// The resolved names of one query, keyed by AST node address.
 #[derive(Debug, Default)]
 pub struct Meanings {
     columns: HashMap<usize, Meaning>,
@@ -25,9 +27,9 @@ pub struct Meanings {
     lists: HashMap<usize, Vec<ColumnName>>,
     /// The columns that USING and NATURAL compare.
     pairs: HashMap<usize, Vec<(ColumnName, ColumnName)>>,
-    /// Fractional digits of what a call gives.
+    /// Fractional seconds precision of each function call's result.
     digits: HashMap<usize, u8>,
-    /// Queries that were resolved as a copy.
+    /// Queries whose names were resolved on a copy of their tree.
     copies: HashMap<usize, Rc<Query>>,
 }
 
@@ -72,7 +74,7 @@ impl Meanings {
         self.tables.get(&place(factor))
     }
 
-    /// The tables named, with their databases, each once.
+    /// Returns the distinct referenced tables as (database, table) pairs.
     pub fn all_tables(&self) -> Vec<(String, String)> {
         let named =
             self.tables.values().map(|name| (name.schema.clone().unwrap_or_default(), name.name.clone()));
@@ -80,15 +82,17 @@ impl Meanings {
         tables.into_iter().collect()
     }
 
+    /// Returns the columns that a wildcard expands to.
     pub fn list(&self, item: &SelectItem) -> &[ColumnName] {
         self.lists.get(&place(item)).map_or(&[], Vec::as_slice)
     }
 
+    /// Returns the column pairs that a USING or NATURAL join compares.
     pub fn pairs(&self, join: &Join) -> &[(ColumnName, ColumnName)] {
         self.pairs.get(&place(join)).map_or(&[], Vec::as_slice)
     }
 
-    /// The query whose names are known: itself, or its copy.
+    /// Returns the tree on which the names of `query` were resolved: `query` itself or its copy.
     pub fn resolved<'a>(&'a self, query: &'a Query) -> &'a Query {
         self.copies.get(&place(query)).map_or(query, |copy| copy)
     }

@@ -1,7 +1,9 @@
-//! The syntax tree of one SQL statement, exactly as written: no name is resolved, no type is inferred.
+//! The abstract syntax tree (AST) of one SQL statement, exactly as written: names are not resolved and types
+//! are not inferred.
 //!
-//! Identifiers keep the case they were written in; who looks them up folds case. Everything the source text decides
-//! (titles of unnamed result columns, texts of default expressions) is stored here, so nobody needs the source again.
+//! Identifiers keep their original case; name lookup folds case. Everything derived from the source text
+//! (titles of unnamed result columns, text of default expressions) is stored in the tree, so later stages do
+//! not need the source.
 
 mod admin;
 mod backup;
@@ -63,7 +65,7 @@ pub enum Statement {
     LoadData(Box<LoadData>),
     /// `DO expr, …`
     Do(Vec<Expr>),
-    /// Comments alone, which clients send as they find them.
+    /// A statement that consists only of comments. Clients send these unfiltered.
     Nothing,
 
     CreateDatabase(CreateDatabase),

@@ -1,10 +1,10 @@
-//! PARTITION BY, and what ALTER TABLE does to partitions.
+//! AST of PARTITION BY and the partition clauses of ALTER TABLE.
 
 use serde::{Deserialize, Serialize};
 
 use super::{Expr, Ident, MaintenanceVerb, ObjectName};
 
-/// How a value gives a partition. The catalog keeps it as it is.
+/// The method that maps a value to a partition. The catalog stores this type directly.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PartitionMethod {
     Range,
@@ -12,7 +12,8 @@ pub enum PartitionMethod {
     Hash {
         linear: bool,
     },
-    /// By MySQL's own hash of the columns: 1 was its first, 2 is the usual one.
+    /// Partitioning by MySQL's internal hash of the columns. `algorithm` is 1 for the legacy hash and 2 for
+    /// the default one.
     Key {
         linear: bool,
         algorithm: u8,
@@ -29,15 +30,17 @@ pub struct PartitionClause {
     pub partitions: Vec<PartitionDef>,
 }
 
+/// A partitioning method with its expression or columns.
 #[derive(Debug, Clone, PartialEq)]
 pub struct PartitionFunction {
     pub method: PartitionMethod,
     pub by: PartitionBy,
 }
 
+/// The partitioning expression or column list.
 #[derive(Debug, Clone, PartialEq)]
 pub enum PartitionBy {
-    /// With its source text.
+    /// An expression and its source text.
     Expr(Box<Expr>, String),
     Columns(Vec<Ident>),
 }
@@ -47,11 +50,12 @@ pub enum PartitionBy {
 pub struct PartitionDef {
     pub name: Ident,
     pub values: PartitionValues,
-    /// Names in upper case, and values as written.
+    /// Option names in upper case, with their values as written.
     pub options: Vec<(String, String)>,
     pub subpartitions: Vec<PartitionDef>,
 }
 
+/// The `VALUES` clause of a partition definition.
 #[derive(Debug, Clone, PartialEq)]
 pub enum PartitionValues {
     None,
@@ -61,20 +65,21 @@ pub enum PartitionValues {
     In(Vec<Vec<PartitionValue>>),
 }
 
+/// One value in a partition's `VALUES` clause.
 #[derive(Debug, Clone, PartialEq)]
 pub enum PartitionValue {
     MaxValue,
     Expr(Expr),
 }
 
-/// Which partitions are meant.
+/// The partitions that an action applies to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PartitionNames {
     All,
     These(Vec<Ident>),
 }
 
-/// What ALTER TABLE does to partitions.
+/// A partition clause of ALTER TABLE.
 #[derive(Debug, Clone, PartialEq)]
 pub enum PartitionAction {
     By(Box<PartitionClause>),
@@ -86,7 +91,8 @@ pub enum PartitionAction {
     Drop(Vec<Ident>),
     Truncate(PartitionNames),
     Coalesce(u64),
-    /// Without names: the partitions of a table whose number is what the server says.
+    /// `REORGANIZE PARTITION names INTO (…)`. The form without names applies to tables whose partition count
+    /// is chosen by the server.
     Reorganize(Vec<Ident>, Vec<PartitionDef>),
     Exchange {
         partition: Ident,

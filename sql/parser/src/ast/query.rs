@@ -1,11 +1,12 @@
-//! Queries.
+//! AST of queries.
 
 use std::sync::Arc;
 
 use super::{Expr, Ident, JsonTable, Literal, LoadFormat, ObjectName, OrderItem};
 
-/// A query expression with what surrounds it: `[WITH …] body [ORDER BY …] [LIMIT …] [INTO …] [FOR UPDATE …]`.
-/// For a single `SELECT` the order and limit written after it are here, never inside `Select`.
+/// A query expression: `[WITH …] body [ORDER BY …] [LIMIT …] [INTO …] [FOR UPDATE …]`.
+///
+/// The ORDER BY and LIMIT of a single `SELECT` are stored here, never in `Select`.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Query {
     pub with: Option<With>,
@@ -17,18 +18,20 @@ pub struct Query {
 }
 
 impl Query {
-    /// A query that is nothing but this body.
+    /// Creates a query that consists only of `body`.
     pub fn plain(body: SetExpr) -> Self {
         Self { with: None, body, order_by: Vec::new(), limit: None, locking: Vec::new(), into: None }
     }
 }
 
+/// A `WITH` clause.
 #[derive(Debug, Clone, PartialEq)]
 pub struct With {
     pub recursive: bool,
     pub ctes: Vec<Cte>,
 }
 
+/// A common table expression.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Cte {
     pub name: Ident,
@@ -36,6 +39,7 @@ pub struct Cte {
     pub query: Query,
 }
 
+/// The body of a query: a query block or a set operation.
 #[derive(Debug, Clone, PartialEq)]
 pub enum SetExpr {
     Select(Box<Select>),
@@ -60,6 +64,7 @@ pub enum SetOp {
     Except,
 }
 
+/// One `SELECT` query block.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Select {
     pub distinct: bool,
@@ -75,22 +80,22 @@ pub struct Select {
     pub group_by: Vec<OrderItem>,
     pub with_rollup: bool,
     pub having: Option<Expr>,
-    /// Shared by whoever resolves them: see [`super::Meanings`].
+    /// Named windows. They are shared rather than cloned because `ResolvedNames` is keyed by node address.
     pub windows: Arc<[(Ident, Window)]>,
 }
 
 /// A hint in `/*+ … */`, other than SET_VAR.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Hint {
-    /// In capital letters.
+    /// The hint name in upper case.
     pub name: String,
-    /// `@block`, to which it is meant.
+    /// The `@block` that the hint applies to.
     pub block: Option<Ident>,
     pub tables: Vec<HintTable>,
     pub indexes: Vec<Ident>,
-    /// Of MAX_EXECUTION_TIME.
+    /// The argument of MAX_EXECUTION_TIME.
     pub number: Option<u64>,
-    /// The number of the query block in which it stands, counted from 1.
+    /// The one-based number of the query block that contains the hint.
     pub select: usize,
 }
 
@@ -108,6 +113,7 @@ pub struct SetVar {
     pub value: Literal,
 }
 
+/// One item of a select list.
 #[derive(Debug, Clone, PartialEq)]
 pub enum SelectItem {
     /// `*`
@@ -119,6 +125,7 @@ pub enum SelectItem {
     Expr { expr: Expr, alias: Option<Ident>, title: String },
 }
 
+/// A table reference in FROM.
 #[derive(Debug, Clone, PartialEq)]
 pub enum TableRef {
     Table(TableFactor),
@@ -135,6 +142,7 @@ pub enum TableRef {
     List(Vec<TableRef>),
 }
 
+/// A named table in FROM, with its alias, partition selection and index hints.
 #[derive(Debug, Clone, PartialEq)]
 pub struct TableFactor {
     pub name: ObjectName,
@@ -143,6 +151,7 @@ pub struct TableFactor {
     pub index_hints: Vec<IndexHint>,
 }
 
+/// `USE | IGNORE | FORCE INDEX [FOR …] (…)`
 #[derive(Debug, Clone, PartialEq)]
 pub struct IndexHint {
     pub kind: IndexHintKind,
@@ -157,6 +166,7 @@ pub enum IndexHintKind {
     Force,
 }
 
+/// The `FOR JOIN | ORDER BY | GROUP BY` clause of an index hint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum IndexHintScope {
     All,
@@ -165,6 +175,7 @@ pub enum IndexHintScope {
     GroupBy,
 }
 
+/// A join of two table references.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Join {
     pub kind: JoinKind,
@@ -183,6 +194,7 @@ pub enum JoinKind {
     Right,
 }
 
+/// The join condition.
 #[derive(Debug, Clone, PartialEq)]
 pub enum JoinConstraint {
     None,
@@ -191,6 +203,7 @@ pub enum JoinConstraint {
     Natural,
 }
 
+/// A `LIMIT` clause.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Limit {
     /// A literal, parameter or (in routines) variable.
@@ -198,6 +211,7 @@ pub struct Limit {
     pub offset: Option<Expr>,
 }
 
+/// A locking clause: `FOR UPDATE | SHARE [OF tables] [NOWAIT | SKIP LOCKED]`.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Locking {
     pub strength: LockStrength,
@@ -217,6 +231,7 @@ pub enum LockStrength {
     Share,
 }
 
+/// The behavior of a locking read when a row is already locked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LockWait {
     Wait,
@@ -224,6 +239,7 @@ pub enum LockWait {
     SkipLocked,
 }
 
+/// The `INTO` clause of SELECT.
 #[derive(Debug, Clone, PartialEq)]
 pub enum IntoClause {
     Outfile {
@@ -244,6 +260,7 @@ pub struct Window {
     pub frame: Option<Frame>,
 }
 
+/// A window frame clause.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Frame {
     pub unit: FrameUnit,
@@ -258,6 +275,7 @@ pub enum FrameUnit {
     Range,
 }
 
+/// The start or end of a window frame.
 #[derive(Debug, Clone, PartialEq)]
 pub enum FrameBound {
     UnboundedPreceding,

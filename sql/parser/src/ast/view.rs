@@ -1,4 +1,4 @@
-//! Views.
+//! AST of view definitions.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,13 +10,13 @@ pub struct CreateView {
     pub action: ViewAction,
     pub options: ViewOptions,
     pub name: ObjectName,
-    /// Empty: the names of the query's columns.
+    /// The view's column names; if empty, the query's column names are used.
     pub columns: Vec<Ident>,
     pub query: Query,
     pub check: Option<CheckOption>,
 }
 
-/// What becomes of a view that is there already.
+/// The statement form, which determines how an existing view is handled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ViewAction {
     Create,
@@ -25,7 +25,7 @@ pub enum ViewAction {
     Alter,
 }
 
-/// What stands before the word VIEW.
+/// The options that precede the VIEW keyword.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ViewOptions {
     pub algorithm: Option<ViewAlgorithm>,
@@ -34,19 +34,19 @@ pub struct ViewOptions {
     pub by_invoker: Option<bool>,
 }
 
-/// How a view is computed.
+/// The `ALGORITHM` of a view.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ViewAlgorithm {
-    /// As its query allows.
+    /// The view is merged if its query allows that, and materialized otherwise.
     Undefined,
-    /// As a part of the statement that reads it.
+    /// The view is merged into the statement that references it.
     Merge,
-    /// On its own, before it is read.
+    /// The view is materialized before it is read.
     TempTable,
 }
 
 impl ViewAlgorithm {
-    /// Its name in upper case.
+    /// Returns the algorithm's name in upper case.
     pub fn name(self) -> &'static str {
         match self {
             ViewAlgorithm::Undefined => "UNDEFINED",
@@ -56,17 +56,17 @@ impl ViewAlgorithm {
     }
 }
 
-/// Which conditions rows must meet that are written through a view.
+/// `WITH CHECK OPTION`: the conditions that rows written through a view must satisfy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CheckOption {
-    /// The view's own, and those of the views below it that say so themselves.
+    /// The view's own condition, and those of underlying views that have their own check option.
     Local,
-    /// Those of all views below it, too.
+    /// The conditions of the view and of all underlying views.
     Cascaded,
 }
 
 impl CheckOption {
-    /// Its name in upper case.
+    /// Returns the option's name in upper case.
     pub fn name(self) -> &'static str {
         match self {
             CheckOption::Local => "LOCAL",

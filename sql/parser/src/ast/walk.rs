@@ -1,10 +1,10 @@
-//! Going through an expression's parts.
+//! Traversal of expression trees.
 
 use super::expr::{ColumnName, Expr};
 use super::{JoinConstraint, Query, SelectItem, SetExpr, TableRef};
 
 impl Expr {
-    /// The expressions directly inside this one, from left to right; those of subqueries are not among them.
+    /// Returns the direct subexpressions from left to right, without descending into subqueries.
     pub fn children(&self) -> Vec<&Expr> {
         match self {
             Expr::Literal(_)
@@ -50,12 +50,12 @@ impl Expr {
         }
     }
 
-    /// Whether this expression or a part of it is such a one.
+    /// Returns whether this expression or any subexpression satisfies `test`.
     pub fn any(&self, test: &mut dyn FnMut(&Expr) -> bool) -> bool {
         test(self) || self.children().into_iter().any(|child| child.any(test))
     }
 
-    /// The columns it names, from left to right.
+    /// Returns the referenced columns from left to right.
     pub fn column_names(&self) -> Vec<&ColumnName> {
         let mut found = Vec::new();
         self.collect_columns(&mut found);
@@ -69,14 +69,14 @@ impl Expr {
         self.children().into_iter().for_each(|child| child.collect_columns(found));
     }
 
-    /// Whether a user variable is assigned somewhere in it.
+    /// Returns whether the expression contains a user variable assignment.
     pub fn assigns(&self) -> bool {
         self.any(&mut |expr| matches!(expr, Expr::Assign { .. }))
     }
 }
 
 impl Query {
-    /// Whether an expression of the query, or of those inside it, is such a one.
+    /// Returns whether any expression in the query or its subqueries satisfies `test`.
     pub fn any_expr(&self, test: &mut dyn FnMut(&Expr) -> bool) -> bool {
         let limits = self.limit.iter().flat_map(|limit| [Some(&limit.count), limit.offset.as_ref()]);
         self.with.iter().flat_map(|with| &with.ctes).any(|cte| cte.query.any_expr(test))
@@ -119,7 +119,7 @@ fn in_table(table: &TableRef, test: &mut dyn FnMut(&Expr) -> bool) -> bool {
     }
 }
 
-/// As [`Expr::any`], in subqueries too.
+/// Like [`Expr::any`], but also descends into subqueries.
 fn deep(expr: &Expr, test: &mut dyn FnMut(&Expr) -> bool) -> bool {
     let query = match expr {
         Expr::Exists(query) | Expr::Subquery(query) => Some(query),

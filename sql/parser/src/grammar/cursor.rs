@@ -1,4 +1,5 @@
-//! The parser's hands: current token, look-ahead, and the small things every rule is made of.
+//! Parser state and primitives: the current token, lookahead, backtracking, and helpers shared by all grammar
+//! rules.
 
 use rutile_expr::context::Warning;
 use rutile_expr::types::Charset;
@@ -12,14 +13,14 @@ use crate::keywords::is_reserved;
 use crate::lexer::{Lexer, Tok, Token, unescape};
 use crate::options::ParseOptions;
 
-/// The deepest tree of a statement; beyond it, error 1436. A chain of operators leans to one side and is as deep as it is long, but
-/// for AND and OR.
+/// Maximum depth of a syntax tree; deeper statements fail with error 1436. An operator chain is left-deep, so
+/// its depth equals its length, except for AND and OR, which are balanced.
 pub(crate) const DEPTH_MAX: usize = 2500;
-/// The longest chain of joins.
+/// Maximum length of a join chain.
 pub(crate) const JOINS_MAX: usize = 500;
-/// Characters of the statement shown after `near`.
+/// Number of characters quoted after `near` in a syntax error.
 const NEAR_LENGTH_MAX: usize = 80;
-/// The longest identifier in characters.
+/// Maximum length of an identifier in characters.
 pub const IDENT_LENGTH_MAX: usize = 64;
 
 /// A parser over one statement's text.
@@ -27,29 +28,29 @@ pub(crate) struct Parser<'a> {
     pub src: &'a [u8],
     pub options: ParseOptions,
     lexer: Lexer<'a>,
-    /// The token not yet consumed.
+    /// The current token, which has not been consumed.
     pub tok: Token,
-    /// Where the last consumed token ended.
+    /// End offset of the last consumed token.
     pub prev_end: usize,
-    /// Parameters met so far.
+    /// Number of parameter markers seen so far.
     pub params: usize,
-    /// Rules under way, one in the other.
+    /// Current nesting depth of grammar rules.
     pub depth: usize,
-    /// Levels of the trees that the present rule has made so far.
+    /// Maximum height of the subtrees built so far by the current rule.
     pub height: usize,
-    /// Query blocks met so far.
+    /// Number of query blocks seen so far.
     pub selects: usize,
-    /// What is remarked of the text.
+    /// Parse warnings.
     pub warnings: Vec<Warning>,
-    /// The same of functions, which comes behind the rest.
+    /// Warnings about function calls, which are reported after the others.
     pub call_warnings: Vec<Warning>,
-    /// Variables that hints set for the statement.
+    /// Variables set by SET_VAR hints.
     pub set_vars: Vec<SetVar>,
-    /// Within `ON DUPLICATE KEY UPDATE`.
+    /// True while parsing `ON DUPLICATE KEY UPDATE`.
     pub on_duplicate: bool,
 }
 
-/// A place to come back to.
+/// A saved parser position for backtracking.
 #[derive(Clone, Copy)]
 pub(crate) struct Mark<'a> {
     lexer: Lexer<'a>,
@@ -80,6 +81,7 @@ impl<'a> Parser<'a> {
         }
     }
 
+    /// Saves the current position.
     pub fn mark(&self) -> Mark<'a> {
         Mark {
             lexer: self.lexer,
@@ -90,6 +92,7 @@ impl<'a> Parser<'a> {
         }
     }
 
+    /// Backtracks to a saved position.
     pub fn reset(&mut self, mark: Mark<'a>) {
         self.lexer = mark.lexer;
         self.tok = mark.tok;
@@ -106,46 +109,55 @@ impl<'a> Parser<'a> {
         token
     }
 
-    /// The token after the current one.
+    /// Returns the token after the current one.
     pub fn peek(&self) -> Token {
         let mut lexer = self.lexer;
         lexer.next_token()
     }
 
-    /// The second token after the current one.
+    /// Returns the second token after the current one.
     pub fn peek2(&self) -> Token {
         let mut lexer = self.lexer;
         lexer.next_token();
         lexer.next_token()
     }
 
-    /// The bytes of a token.
+    /// Returns the source bytes of a token.
     pub fn bytes(&self, token: Token) -> &'a [u8] {
         &self.src[token.start..token.end]
     }
 
-    /// The source from `start` to the end of the last consumed token.
+    /// Returns the source text from `start` to the end of the last consumed token.
     pub fn text_from(&self, start: usize) -> String {
         String::from_utf8_lossy(&self.src[start.min(self.prev_end)..self.prev_end]).into_owned()
     }
 
-    /// A syntax error at the current token.
+    /// Returns a syntax error at the current token.
     pub fn error(&self) -> Error {
         self.error_at(self.tok.start)
     }
 
-    /// A syntax error at a position.
+    /// Returns a syntax error at the given offset.
     pub fn error_at(&self, at: usize) -> Error {
         let near: String = String::from_utf8_lossy(&self.src[at..]).chars().take(NEAR_LENGTH_MAX).collect();
         let line = 1 + memchr::memchr_iter(b'\n', &self.src[..at]).count();
         Error::Parse { near, line }
     }
 
+    /// Rejects a feature that is recognized but not implemented.
+    ///
+    /// # Errors
+    ///
+    /// Always returns a not-supported error that names `feature`.
     pub fn unsupported<T>(&self, feature: &str) -> Result<T> {
         Err(Error::not_supported(feature))
     }
 
-    /// Runs a rule one level deeper.
+    /// Runs a rule one nesting level deeper, growing the stack if necessary.
+    ///
+    /// # Errors
+    ///
+    /// Returns `TooDeep` if the depth limit is exceeded, or the error of `rule`.
     pub fn nested<T>(&mut self, rule: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
         self.depth += 1;
         if self.depth > DEPTH_MAX {
@@ -159,7 +171,11 @@ impl<'a> Parser<'a> {
         result
     }
 
-    /// What was parsed becomes part of a new tree, one level higher.
+    /// Records that the parsed subtree has gained a parent node.
+    ///
+    /// # Errors
+    ///
+    /// Returns `TooDeep` if the tree exceeds the depth limit.
     pub fn rise(&mut self) -> Result<()> {
         self.height += 1;
         if self.height > DEPTH_MAX { Err(Error::TooDeep) } else { Ok(()) }
@@ -177,11 +193,14 @@ impl<'a> Parser<'a> {
         found
     }
 
+    /// # Errors
+    ///
+    /// Returns a syntax error if the current token is of another kind.
     pub fn expect(&mut self, kind: Tok) -> Result<Token> {
         if self.tok.kind == kind { Ok(self.bump()) } else { Err(self.error()) }
     }
 
-    /// Whether a token is this keyword.
+    /// Returns true if `token` is this keyword.
     pub fn token_is(&self, token: Token, keyword: &str) -> bool {
         token.kind == Tok::Word && self.bytes(token).eq_ignore_ascii_case(keyword.as_bytes())
     }
@@ -194,7 +213,7 @@ impl<'a> Parser<'a> {
         self.tok.kind == Tok::Word && keywords.iter().any(|keyword| self.is_kw(keyword))
     }
 
-    /// Whether the next token after the current one is this keyword.
+    /// Returns true if the token after the current one is this keyword.
     pub fn next_is(&self, keyword: &str) -> bool {
         self.token_is(self.peek(), keyword)
     }
@@ -207,14 +226,14 @@ impl<'a> Parser<'a> {
         found
     }
 
-    /// Consumes the first of these keywords that is there.
+    /// Consumes the current token if it is one of these keywords, and returns that keyword.
     pub fn eat_any(&mut self, keywords: &[&'static str]) -> Option<&'static str> {
         let found = keywords.iter().copied().find(|keyword| self.is_kw(keyword))?;
         self.bump();
         Some(found)
     }
 
-    /// Consumes all of these keywords if all are there in a row.
+    /// Consumes a sequence of keywords, or nothing unless all of them match.
     pub fn eat_kws(&mut self, keywords: &[&str]) -> bool {
         let mark = self.mark();
         for keyword in keywords {
@@ -226,21 +245,31 @@ impl<'a> Parser<'a> {
         true
     }
 
+    /// # Errors
+    ///
+    /// Returns a syntax error if the current token is not this keyword.
     pub fn expect_kw(&mut self, keyword: &str) -> Result<()> {
         if self.eat_kw(keyword) { Ok(()) } else { Err(self.error()) }
     }
 
+    /// # Errors
+    ///
+    /// Returns a syntax error at the first keyword that does not match.
     pub fn expect_kws(&mut self, keywords: &[&str]) -> Result<()> {
         keywords.iter().try_for_each(|keyword| self.expect_kw(keyword))
     }
 
-    /// Consumes the current word and gives it in upper case.
+    /// Consumes the current word and returns it in upper case.
+    ///
+    /// # Errors
+    ///
+    /// Returns a syntax error if the current token is not a word.
     pub fn upper_word(&mut self) -> Result<String> {
         let token = self.expect(Tok::Word)?;
         Ok(String::from_utf8_lossy(self.bytes(token)).to_ascii_uppercase())
     }
 
-    /// Whether the current token can be an identifier where a keyword could stand as well.
+    /// Returns true if the current token is a quoted identifier or a nonreserved word.
     pub fn is_ident(&self) -> bool {
         self.token_is_ident(self.tok)
     }
@@ -253,12 +282,20 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// An identifier.
+    /// Parses an identifier that is quoted or not reserved.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the token is not an identifier, is too long or is not valid UTF-8.
     pub fn ident(&mut self) -> Result<Ident> {
         if self.is_ident() { self.ident_any() } else { Err(self.error()) }
     }
 
-    /// An identifier where no keyword can stand, such as after a dot.
+    /// Parses an identifier in a position where reserved words are allowed, such as after a dot.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the token is not a word or quoted identifier, is too long or is not valid UTF-8.
     pub fn ident_any(&mut self) -> Result<Ident> {
         match self.tok.kind {
             Tok::Word | Tok::QuotedIdent => {
@@ -272,7 +309,11 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// The name a word or quoted identifier stands for.
+    /// Returns the name denoted by a word or quoted identifier.
+    ///
+    /// # Errors
+    ///
+    /// Returns `InvalidCharacterString` or `TooLongIdent`.
     pub fn ident_of(&self, token: Token) -> Result<Ident> {
         let bytes = self.bytes(token);
         let name = match token.kind {
@@ -290,6 +331,10 @@ impl<'a> Parser<'a> {
     }
 
     /// `[schema.]name`
+    ///
+    /// # Errors
+    ///
+    /// Returns a syntax error if the input does not match this rule.
     pub fn object_name(&mut self) -> Result<ObjectName> {
         if self.is(Tok::Dot) {
             self.bump();
@@ -302,7 +347,11 @@ impl<'a> Parser<'a> {
         Ok(ObjectName { schema: None, name: first })
     }
 
-    /// One or more of a rule, separated by commas.
+    /// Parses one or more comma-separated occurrences of a rule.
+    ///
+    /// # Errors
+    ///
+    /// Propagates the error of `rule`.
     pub fn comma_list<T>(&mut self, mut rule: impl FnMut(&mut Self) -> Result<T>) -> Result<Vec<T>> {
         let mut list = vec![rule(self)?];
         while self.eat(Tok::Comma) {
@@ -312,6 +361,10 @@ impl<'a> Parser<'a> {
     }
 
     /// `( rule, … )`
+    ///
+    /// # Errors
+    ///
+    /// Returns a syntax error if a parenthesis is missing, or the error of `rule`.
     pub fn paren_list<T>(&mut self, rule: impl FnMut(&mut Self) -> Result<T>) -> Result<Vec<T>> {
         self.expect(Tok::LParen)?;
         let list = self.comma_list(rule)?;
@@ -319,10 +372,16 @@ impl<'a> Parser<'a> {
         Ok(list)
     }
 
+    /// # Errors
+    ///
+    /// Returns a syntax error if the input does not match this rule.
     pub fn object_names(&mut self) -> Result<Vec<ObjectName>> {
         self.comma_list(Self::object_name)
     }
 
+    /// # Errors
+    ///
+    /// Returns a syntax error if IF is not followed by EXISTS.
     pub fn eat_if_exists(&mut self) -> Result<bool> {
         if !self.is_kw("IF") {
             return Ok(false);
@@ -332,6 +391,9 @@ impl<'a> Parser<'a> {
         Ok(true)
     }
 
+    /// # Errors
+    ///
+    /// Returns a syntax error if IF is not followed by NOT EXISTS.
     pub fn eat_if_not_exists(&mut self) -> Result<bool> {
         if !self.is_kw("IF") {
             return Ok(false);
@@ -341,7 +403,7 @@ impl<'a> Parser<'a> {
         Ok(true)
     }
 
-    /// The bytes of a string token.
+    /// Returns the unescaped bytes of a string token.
     pub fn string_of(&self, token: Token) -> Vec<u8> {
         let mut bytes = self.bytes(token);
         if token.kind == Tok::NationalStr {
@@ -350,7 +412,11 @@ impl<'a> Parser<'a> {
         unescape(&bytes[1..bytes.len() - 1], bytes[0], !self.options.no_backslash_escapes)
     }
 
-    /// A string literal's bytes; hexadecimal literals are allowed too.
+    /// Parses a string or hexadecimal literal as bytes.
+    ///
+    /// # Errors
+    ///
+    /// Returns a syntax error if the current token is neither.
     pub fn string_bytes(&mut self) -> Result<Vec<u8>> {
         match self.tok.kind {
             Tok::Str => {
@@ -365,7 +431,11 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// A string literal as text.
+    /// Parses a string literal as text.
+    ///
+    /// # Errors
+    ///
+    /// Returns a syntax error if the current token is not a string.
     pub fn string(&mut self) -> Result<String> {
         if !self.is(Tok::Str) {
             return Err(self.error());
@@ -373,7 +443,12 @@ impl<'a> Parser<'a> {
         Ok(String::from_utf8_lossy(&self.string_bytes()?).into_owned())
     }
 
-    /// A string literal that the catalog keeps: what utf8mb3 does not have becomes `?`.
+    /// Parses a string literal that will be stored in the catalog. Characters outside utf8mb3 become `?`,
+    /// with a warning.
+    ///
+    /// # Errors
+    ///
+    /// Returns a syntax error if the current token is not a string.
     pub fn catalog_string(&mut self) -> Result<String> {
         let text = self.string()?;
         let is_kept = |c: char| Charset::Utf8mb3.can_hold(c);
@@ -386,7 +461,11 @@ impl<'a> Parser<'a> {
         Ok(text.chars().map(|c| if is_kept(c) { c } else { '?' }).collect())
     }
 
-    /// An identifier or a string: names of character sets, engines, hosts.
+    /// Parses an identifier or a string, as used for character set, engine and host names.
+    ///
+    /// # Errors
+    ///
+    /// Returns a syntax error if the input does not match this rule.
     pub fn ident_or_string(&mut self) -> Result<String> {
         match self.tok.kind {
             Tok::Str => self.string(),
@@ -394,7 +473,11 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// A character set or collation name; `BINARY` and `DEFAULT`-like keywords are allowed where they are names.
+    /// Parses a character set or collation name in lower case. The keyword `BINARY` is accepted as a name.
+    ///
+    /// # Errors
+    ///
+    /// Returns a syntax error if the input does not match this rule.
     pub fn charset_word(&mut self) -> Result<String> {
         if self.eat_kw("BINARY") {
             return Ok("binary".into());
@@ -402,21 +485,29 @@ impl<'a> Parser<'a> {
         Ok(self.ident_or_string()?.to_lowercase())
     }
 
-    /// The name of a character set, which may be one that goes out of use.
+    /// Parses a character set name and warns if it is deprecated.
+    ///
+    /// # Errors
+    ///
+    /// Returns a syntax error if the input does not match this rule.
     pub fn charset_name(&mut self) -> Result<String> {
         let name = self.charset_word()?;
         self.note_charset(&name);
         Ok(name)
     }
 
-    /// The same of a collation.
+    /// Parses a collation name and warns if it is deprecated.
+    ///
+    /// # Errors
+    ///
+    /// Returns a syntax error if the input does not match this rule.
     pub fn collation_name(&mut self) -> Result<String> {
         let name = self.charset_word()?;
         self.note_collation(&name);
         Ok(name)
     }
 
-    /// The bytes of a hexadecimal token.
+    /// Returns the bytes of a hexadecimal literal.
     pub fn hex_of(&self, token: Token) -> Vec<u8> {
         let bytes = self.bytes(token);
         let digits = if token.kind == Tok::HexStr { &bytes[2..bytes.len() - 1] } else { &bytes[2..] };
@@ -426,7 +517,7 @@ impl<'a> Parser<'a> {
         odd.iter().map(|&digit| value(digit)).chain(pairs).collect()
     }
 
-    /// The bytes of a bit token, most significant first.
+    /// Returns the bytes of a bit literal, most significant first.
     pub fn bits_of(&self, token: Token) -> Vec<u8> {
         let bytes = self.bytes(token);
         let digits = if token.kind == Tok::BitStr { &bytes[2..bytes.len() - 1] } else { &bytes[2..] };
@@ -438,7 +529,12 @@ impl<'a> Parser<'a> {
         out
     }
 
-    /// A type's length: one that is beyond all numbers is refused for its size, not as no number.
+    /// Parses the length of a type. A value that overflows becomes `u64::MAX`, so that it is later rejected
+    /// as too large rather than as a syntax error.
+    ///
+    /// # Errors
+    ///
+    /// Returns a syntax error if the current token is not an integer.
     pub fn length(&mut self) -> Result<u64> {
         let digits = self.bytes(self.tok);
         if self.tok.kind == Tok::Int && digits.len() > 19 && digits.iter().all(u8::is_ascii_digit) {
@@ -448,7 +544,11 @@ impl<'a> Parser<'a> {
         self.unsigned()
     }
 
-    /// An unsigned number that fits 64 bits.
+    /// Parses an unsigned 64-bit integer.
+    ///
+    /// # Errors
+    ///
+    /// Returns a syntax error if the current token is not such an integer.
     pub fn unsigned(&mut self) -> Result<u64> {
         let at = self.tok.start;
         let value = match self.tok.kind {
@@ -469,7 +569,11 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// Skips to the end of the statement and gives the text skipped.
+    /// Skips to the end of the statement and returns the skipped text.
+    ///
+    /// # Errors
+    ///
+    /// Returns a syntax error at an invalid token.
     pub fn rest(&mut self) -> Result<String> {
         let start = self.tok.start;
         while !matches!(self.tok.kind, Tok::Eof | Tok::Semicolon) {

@@ -1,4 +1,4 @@
-//! INSERT, REPLACE, UPDATE, DELETE, LOAD DATA.
+//! Parses INSERT, REPLACE, UPDATE, DELETE and LOAD DATA.
 
 use rutile_error::{Error, Result};
 
@@ -10,7 +10,11 @@ use crate::ast::{
 use crate::lexer::Tok;
 
 impl Parser<'_> {
-    /// INSERT or REPLACE.
+    /// Parses INSERT or REPLACE.
+    ///
+    /// # Errors
+    ///
+    /// Returns a syntax error if the input does not match this rule.
     pub fn insert(&mut self) -> Result<Statement> {
         self.hints(1);
         let replace = self.upper_word()? == "REPLACE";
@@ -43,7 +47,7 @@ impl Parser<'_> {
         };
         if self.is(Tok::LParen) && !self.at_paren_query() && self.peek().kind != Tok::LParen {
             self.bump();
-            // An empty list is as none.
+            // An empty column list is equivalent to none.
             if !self.is(Tok::RParen) {
                 insert.has_columns = true;
                 insert.columns = self.comma_list(|p| Ok(p.column_name()?.name))?;
@@ -100,6 +104,9 @@ impl Parser<'_> {
         Ok(row)
     }
 
+    /// # Errors
+    ///
+    /// Returns a syntax error if the input does not match this rule.
     pub fn assignments(&mut self) -> Result<Vec<Assignment>> {
         self.comma_list(|p| {
             let column = p.column_name()?;
@@ -110,6 +117,9 @@ impl Parser<'_> {
         })
     }
 
+    /// # Errors
+    ///
+    /// Returns a syntax error if the input does not match this rule.
     pub fn update(&mut self, with: Option<With>) -> Result<Statement> {
         self.hints(1);
         self.expect_kw("UPDATE")?;
@@ -145,6 +155,9 @@ impl Parser<'_> {
         Ok(limit)
     }
 
+    /// # Errors
+    ///
+    /// Returns a syntax error if the input does not match this rule.
     pub fn delete(&mut self, with: Option<With>) -> Result<Statement> {
         self.hints(1);
         self.expect_kw("DELETE")?;
@@ -192,7 +205,7 @@ impl Parser<'_> {
         Ok(Statement::Delete(Box::new(delete)))
     }
 
-    /// Whether `DELETE FROM` is followed by `t[.*], … USING`.
+    /// Returns true if `DELETE FROM` is followed by `t[.*], … USING`.
     fn multi_delete_ahead(&mut self) -> bool {
         let mark = self.mark();
         let found = self.delete_targets().is_ok() && self.is_kw("USING");
@@ -215,7 +228,11 @@ impl Parser<'_> {
         })
     }
 
-    /// LOAD DATA.
+    /// Parses LOAD DATA.
+    ///
+    /// # Errors
+    ///
+    /// Returns a syntax error, or a not-supported error for LOAD XML and LOAD INDEX.
     pub fn load_data(&mut self) -> Result<Statement> {
         self.expect_kw("LOAD")?;
         if self.is_kw("XML") || self.is_kw("INDEX") {
@@ -277,6 +294,10 @@ impl Parser<'_> {
     }
 
     /// `[CHARACTER SET c] [FIELDS …] [LINES …]`
+    ///
+    /// # Errors
+    ///
+    /// Returns a syntax error, or error 1083 if the enclosure or escape is longer than one byte.
     pub fn load_format(&mut self) -> Result<LoadFormat> {
         let mut format = LoadFormat::default();
         if self.options.no_backslash_escapes {

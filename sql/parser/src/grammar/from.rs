@@ -1,4 +1,4 @@
-//! Table references and joins.
+//! Parses table references and joins.
 
 use rutile_error::{Error, Result};
 
@@ -8,18 +8,25 @@ use crate::ast::{
 };
 use crate::lexer::Tok;
 
-/// A join operator as written.
+/// A parsed join operator.
 struct JoinOperator {
     kind: JoinKind,
     natural: bool,
 }
 
 impl Parser<'_> {
+    /// # Errors
+    ///
+    /// Returns a syntax error if the input does not match this rule.
     pub fn table_refs(&mut self) -> Result<Vec<TableRef>> {
         self.comma_list(Self::table_ref)
     }
 
-    /// A table with the joins after it.
+    /// Parses a table factor and the joins that follow it.
+    ///
+    /// # Errors
+    ///
+    /// Returns a syntax error, or `TooDeep` if the join chain is too long.
     pub fn table_ref(&mut self) -> Result<TableRef> {
         let mut left = self.table_factor()?;
         let mut chain = 0;
@@ -34,7 +41,7 @@ impl Parser<'_> {
         Ok(left)
     }
 
-    /// A join operator, or nothing consumed.
+    /// Parses a join operator. Consumes nothing if there is none.
     fn join_operator(&mut self) -> Result<Option<JoinOperator>> {
         if !self.is(Tok::Word) {
             return Ok(None);
@@ -60,8 +67,9 @@ impl Parser<'_> {
         Ok(Some(JoinOperator { kind, natural }))
     }
 
-    /// The right side and the condition. As in MySQL, `a JOIN b JOIN c ON x ON y` nests, and a join without a condition
-    /// goes to the leftmost place, so that `a JOIN b JOIN c ON x` sees `a` in `x`.
+    /// Parses the right side and the condition of a join. As in MySQL, `a JOIN b JOIN c ON x ON y` nests, and
+    /// a join without a condition attaches to the leftmost table, so that `x` in `a JOIN b JOIN c ON x` can
+    /// refer to `a`.
     fn join_rest(&mut self, left: TableRef, operator: JoinOperator) -> Result<TableRef> {
         let JoinOperator { kind, natural } = operator;
         let mut right = self.table_factor()?;
@@ -143,11 +151,18 @@ impl Parser<'_> {
         Ok(TableRef::Derived { query, alias, columns, lateral })
     }
 
-    /// `PARTITION (p, …)`, or nothing.
+    /// Parses an optional `PARTITION (p, …)` clause.
+    ///
+    /// # Errors
+    ///
+    /// Returns a syntax error if the input does not match this rule.
     pub fn partition_names(&mut self) -> Result<Vec<Ident>> {
         if self.eat_kw("PARTITION") { self.paren_list(Self::ident) } else { Ok(Vec::new()) }
     }
 
+    /// # Errors
+    ///
+    /// Returns a syntax error if the input does not match this rule.
     pub fn table_alias(&mut self) -> Result<Option<Ident>> {
         if self.eat_kw("AS") {
             return Ok(Some(self.ident()?));

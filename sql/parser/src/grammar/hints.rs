@@ -1,4 +1,5 @@
-//! Optimizer hints: `/*+ … */` behind the first word of a statement or query block. What is no hint is a warning, and ends the list.
+//! Parses optimizer hints: the `/*+ … */` comment after the first keyword of a statement or query block. An
+//! invalid hint raises a warning and ends the list.
 
 use rutile_expr::context::{Level, Warning};
 
@@ -7,12 +8,12 @@ use crate::ast::{Hint, HintTable, Ident, Literal, SetVar};
 use crate::lexer::{Lexer, Tok, Token, unescape};
 use rutile_error::Error;
 
-/// What stands in the parentheses of a hint.
+/// The argument syntax of a hint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Form {
     /// `[@block] [table[@block], …]`
     Tables,
-    /// The same, which names the tables' order.
+    /// Like `Tables`, but the order of the tables is significant.
     Order,
     /// `[@block]`
     Block,
@@ -74,7 +75,7 @@ const HINTS: &[(&str, Form)] = &[
 const STRATEGIES: &[&str] = &["DUPSWEEDOUT", "FIRSTMATCH", "INTOEXISTS", "LOOSESCAN", "MATERIALIZATION"];
 const NEAR_LENGTH_MAX: usize = 80;
 
-/// The place of a token that does not fit.
+/// A hint syntax error at this offset.
 struct Misfit(usize);
 
 struct Reader<'a> {
@@ -90,7 +91,7 @@ enum Found {
 }
 
 impl Parser<'_> {
-    /// The hints behind the current token, which stands in this query block.
+    /// Parses the hints that follow the current token. `select` is the number of the query block.
     pub fn hints(&mut self, select: usize) -> Vec<Hint> {
         let behind = &self.src[self.tok.end..];
         let blanks = behind.len() - behind.trim_ascii_start().len();
@@ -130,7 +131,7 @@ impl Parser<'_> {
         self.warn(warning.code(), warning.to_string());
     }
 
-    /// Of hints that contradict or repeat each other the first counts.
+    /// Adds a hint. Among conflicting or duplicate hints, the first one wins.
     fn add_hint(&mut self, hints: &mut Vec<Hint>, mut hint: Hint) {
         let subject = |name: &str| name.strip_prefix("NO_").unwrap_or(name).to_owned();
         let known = |table: Option<&HintTable>, hints: &[Hint]| {
@@ -203,7 +204,7 @@ impl Parser<'_> {
         self.set_vars.push(set);
     }
 
-    /// A warning about the text.
+    /// Adds a parse warning.
     pub fn warn(&mut self, code: u16, message: impl Into<String>) {
         self.warnings.push(Warning { level: Level::Warning, code, message: message.into() });
     }
@@ -263,7 +264,7 @@ impl Reader<'_> {
         Ok(HintTable { name: self.name()?, block: self.block() })
     }
 
-    /// Things up to the closing parenthesis; none is fine.
+    /// Parses a possibly empty comma-separated list up to the closing parenthesis.
     fn list<T>(&mut self, item: fn(&mut Self) -> Result<T>) -> Result<Vec<T>> {
         let mut items = Vec::new();
         while self.tok.kind != Tok::RParen {
@@ -346,7 +347,7 @@ impl Reader<'_> {
     }
 }
 
-/// A number with a unit in capital letters.
+/// Parses a number with a `K`, `M` or `G` suffix.
 fn scaled(text: &str) -> Option<u64> {
     let shift = match text.as_bytes().last()? {
         b'K' => 10,

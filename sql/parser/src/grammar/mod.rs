@@ -27,24 +27,28 @@ use crate::options::ParseOptions;
 use rutile_error::Error;
 use rutile_error::Result;
 
-/// One statement of a text.
+/// A parsed statement with its metadata.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Parsed {
     pub statement: Statement,
-    /// How many `?` it has.
+    /// Number of `?` parameter markers.
     pub params: usize,
-    /// Levels of its tree.
+    /// Depth of the syntax tree.
     pub depth: usize,
-    /// What is said of the text: what is deprecated in it, and hints that are none.
+    /// Parse warnings about deprecated syntax and invalid hints.
     pub warnings: Vec<Warning>,
-    /// Variables that its hints set while it runs.
+    /// Variables that SET_VAR hints set for the duration of the statement.
     pub set_vars: Arc<[ast::SetVar]>,
-    /// Where the next statement's text begins: after the semicolon, or the end of the text. When only blanks and comments
-    /// are left, the end of the text.
+    /// Offset of the next statement, just after the semicolon. It is the end of the text if only whitespace
+    /// and comments remain.
     pub end: usize,
 }
 
-/// Parses the first statement of a text in the connection's character set (utf8mb4 or one where ASCII is ASCII).
+/// Parses the first statement of `sql`, which must be in an ASCII-compatible character set such as utf8mb4.
+///
+/// # Errors
+///
+/// Returns `EmptyQuery` for blank input, and a parse error for invalid or unsupported syntax.
 pub fn parse_first(sql: &[u8], options: ParseOptions) -> Result<Parsed> {
     let mut parser = Parser::new(sql, options);
     while parser.eat(Tok::Semicolon) {}
@@ -60,7 +64,7 @@ pub fn parse_first(sql: &[u8], options: ParseOptions) -> Result<Parsed> {
     }
     let (params, depth) = (parser.params, parser.height);
     let mut end = parser.tok.end;
-    // Blanks and comments after the last semicolon are no statement.
+    // Whitespace and comments after the last semicolon are not a statement.
     while parser.eat(Tok::Semicolon) {
         if parser.is(Tok::Eof) {
             end = sql.len();
@@ -72,6 +76,10 @@ pub fn parse_first(sql: &[u8], options: ParseOptions) -> Result<Parsed> {
 }
 
 /// Parses a text that must be a single statement (a trailing semicolon is allowed).
+///
+/// # Errors
+///
+/// Fails like [`parse_first`], or with a syntax error if another statement follows.
 pub fn parse_one(sql: &[u8], options: ParseOptions) -> Result<Parsed> {
     let parsed = parse_first(sql, options)?;
     if parsed.end < sql.len() {
@@ -84,7 +92,11 @@ pub fn parse_one(sql: &[u8], options: ParseOptions) -> Result<Parsed> {
     Ok(parsed)
 }
 
-/// Parses a list of accounts or roles, as `mandatory_roles` has one.
+/// Parses a list of accounts or roles, such as the value of `mandatory_roles`.
+///
+/// # Errors
+///
+/// Returns a parse error if the list is malformed.
 pub fn parse_accounts(text: &str) -> Result<Vec<ast::Account>> {
     let mut parser = Parser::new(text.as_bytes(), ParseOptions::default());
     if parser.is(Tok::Eof) {
@@ -94,7 +106,11 @@ pub fn parse_accounts(text: &str) -> Result<Vec<ast::Account>> {
     if parser.is(Tok::Eof) { Ok(accounts) } else { Err(parser.error()) }
 }
 
-/// Parses a stored expression, such as a default or a generated column's.
+/// Parses a stored expression, such as a column default or a generated column expression.
+///
+/// # Errors
+///
+/// Returns a parse error unless `text` is exactly one valid expression.
 pub fn parse_expr(text: &str) -> Result<Expr> {
     let mut parser = Parser::new(text.as_bytes(), ParseOptions::default());
     let expr = parser.expr()?;

@@ -1,4 +1,4 @@
-//! Queries: SELECT, VALUES, TABLE, set operations, common table expressions.
+//! Parses queries: SELECT, VALUES, TABLE, set operations and common table expressions.
 
 use rutile_error::{Error, Result};
 
@@ -9,18 +9,18 @@ use crate::ast::{
 };
 use crate::lexer::{Tok, Token};
 
-/// The longest title of a result column in bytes.
+/// Maximum length in bytes of a generated result column name.
 const TITLE_LENGTH_MAX: usize = 255;
-/// How many levels of expression one level of query counts for.
+/// Additional nesting depth charged for each subquery level.
 const QUERY_DEPTH: usize = 2;
 
 impl Parser<'_> {
-    /// Whether a token starts a query.
+    /// Returns true if `token` starts a query.
     fn starts_query(&self, token: Token) -> bool {
         ["SELECT", "WITH", "TABLE"].iter().any(|word| self.token_is(token, word))
     }
 
-    /// Whether a query in parentheses starts at the current token, seen from its first two tokens.
+    /// Returns true if a parenthesized query starts at the current token, based on the first tokens only.
     pub fn at_paren_query(&self) -> bool {
         if !self.is(Tok::LParen) {
             return false;
@@ -29,12 +29,16 @@ impl Parser<'_> {
         self.starts_query(next) || (self.token_is(next, "VALUES") && self.token_is(self.peek2(), "ROW"))
     }
 
-    /// Whether the current token can start a query.
+    /// Returns true if the current token can start a query.
     pub fn at_query(&self) -> bool {
         self.starts_query(self.tok) || self.at_paren_query() || (self.is_kw("VALUES") && self.next_is("ROW"))
     }
 
     /// `( query )`
+    ///
+    /// # Errors
+    ///
+    /// Returns a syntax error, or `TooDeep` if the query is nested too deeply.
     pub fn paren_query(&mut self) -> Result<Query> {
         self.expect(Tok::LParen)?;
         self.depth += QUERY_DEPTH;
@@ -44,12 +48,21 @@ impl Parser<'_> {
         Ok(query)
     }
 
-    /// A query with everything that may surround it.
+    /// Parses a query with its WITH, ORDER BY, LIMIT, INTO and locking clauses.
+    ///
+    /// # Errors
+    ///
+    /// Returns a syntax error if the input does not match this rule.
     pub fn query(&mut self) -> Result<Query> {
         let with = if self.is_kw("WITH") { Some(self.with_clause()?) } else { None };
         self.query_after_with(with)
     }
 
+    /// Parses a query whose optional WITH clause has been consumed.
+    ///
+    /// # Errors
+    ///
+    /// Returns a syntax error if the input does not match this rule.
     pub fn query_after_with(&mut self, with: Option<With>) -> Result<Query> {
         let mut query = Query::plain(SetExpr::Values(Vec::new()));
         query.with = with;
@@ -59,7 +72,7 @@ impl Parser<'_> {
         query.order_by = self.order_by()?;
         query.limit = self.limit()?;
         self.query_tail(&mut query)?;
-        // `(SELECT …)` with nothing outside the parentheses is the query inside.
+        // Unwrap `(SELECT …)` if there are no clauses outside the parentheses.
         if let SetExpr::Query(_) = &query.body
             && query.with.is_none()
             && query.order_by.is_empty()
@@ -107,6 +120,9 @@ impl Parser<'_> {
         }
     }
 
+    /// # Errors
+    ///
+    /// Returns a syntax error if the input does not match this rule.
     pub fn with_clause(&mut self) -> Result<With> {
         self.expect_kw("WITH")?;
         let recursive = self.eat_kw("RECURSIVE");
@@ -170,7 +186,7 @@ impl Parser<'_> {
         self.select_options(&mut select)?;
         select.items = vec![self.select_item()?];
         while self.eat(Tok::Comma) {
-            // Anything may stand behind a bare `*`, which itself stands behind nothing.
+            // An unqualified `*` is allowed only as the first item.
             if self.is(Tok::Star) {
                 return Err(self.error());
             }
@@ -278,7 +294,7 @@ impl Parser<'_> {
         Ok(SelectItem::Expr { expr, alias: None, title })
     }
 
-    /// `[schema.]table.*`, or nothing consumed.
+    /// Parses `[schema.]table.*`. Consumes nothing if there is no match.
     fn table_wildcard(&mut self) -> Result<Option<ObjectName>> {
         let mark = self.mark();
         let first = self.ident_any()?;
@@ -310,7 +326,7 @@ impl Parser<'_> {
         }
     }
 
-    /// The title MySQL gives an expression without an alias.
+    /// Returns the column name that MySQL gives an expression without an alias.
     fn title(&self, expr: &Expr, start: usize, end: usize) -> String {
         let mut title = match expr {
             Expr::Column(column) => return column.name.clone(),
@@ -326,7 +342,7 @@ impl Parser<'_> {
                 return if *value { "TRUE".into() } else { "FALSE".into() };
             }
             Expr::Literal(Literal::Str { .. }) => {
-                // Of `'a' 'b'` only the first piece.
+                // For adjacent literals such as `'a' 'b'`, only the first is used.
                 self.first_string(start).trim_start().to_string()
             }
             Expr::Literal(Literal::Int(_) | Literal::Decimal(_) | Literal::Float(_)) => {
@@ -352,7 +368,7 @@ impl Parser<'_> {
         title
     }
 
-    /// The content of the first string token from a position on.
+    /// Returns the contents of the first string token at or after `start`.
     fn first_string(&self, start: usize) -> String {
         let mut inner = Parser::new(&self.src[start..], self.options);
         while !matches!(inner.tok.kind, Tok::Str | Tok::NationalStr | Tok::Eof | Tok::Error) {
@@ -364,7 +380,7 @@ impl Parser<'_> {
         }
     }
 
-    /// A literal's text without parentheses around it.
+    /// Returns a literal's text without enclosing parentheses.
     fn strip_parens(&self, start: usize, end: usize) -> String {
         let mut text = &self.src[start..end];
         while let Some(inner) = text.strip_prefix(b"(").and_then(|inner| inner.strip_suffix(b")")) {
@@ -373,7 +389,11 @@ impl Parser<'_> {
         String::from_utf8_lossy(text).into_owned()
     }
 
-    /// `LIMIT [offset,] count` or `LIMIT count OFFSET offset`, or nothing.
+    /// Parses an optional `LIMIT [offset,] count` or `LIMIT count OFFSET offset`.
+    ///
+    /// # Errors
+    ///
+    /// Returns a syntax error if the input does not match this rule.
     pub fn limit(&mut self) -> Result<Option<Limit>> {
         if !self.eat_kw("LIMIT") {
             return Ok(None);

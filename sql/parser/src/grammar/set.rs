@@ -1,4 +1,4 @@
-//! SET in all its forms.
+//! Parses all forms of the SET statement.
 
 use rutile_error::Result;
 
@@ -10,6 +10,9 @@ use crate::ast::{
 use crate::lexer::Tok;
 
 impl Parser<'_> {
+    /// # Errors
+    ///
+    /// Returns a syntax error, or a not-supported error for SET RESOURCE GROUP.
     pub fn set(&mut self) -> Result<Statement> {
         self.expect_kw("SET")?;
         if self.is_kw("PASSWORD") && !matches!(self.peek().kind, Tok::Dot) {
@@ -45,7 +48,7 @@ impl Parser<'_> {
         Ok(Statement::Set(self.comma_list(Self::set_item)?))
     }
 
-    /// `GLOBAL`, `SESSION`, `LOCAL`, `PERSIST`, `PERSIST_ONLY`; consumed if there.
+    /// Consumes an optional `GLOBAL`, `SESSION`, `LOCAL`, `PERSIST` or `PERSIST_ONLY`.
     pub fn var_scope(&mut self) -> Option<VarScope> {
         Some(match self.eat_any(&["GLOBAL", "SESSION", "LOCAL", "PERSIST", "PERSIST_ONLY"])? {
             "GLOBAL" => VarScope::Global,
@@ -102,7 +105,7 @@ impl Parser<'_> {
         Ok(())
     }
 
-    /// A value: an expression, DEFAULT, or a bare word that is taken as a string.
+    /// Parses a variable value: an expression, DEFAULT (`None`), or a bare word that is treated as a string.
     fn set_value(&mut self) -> Result<Option<Expr>> {
         let next = self.peek().kind;
         if matches!(self.tok.kind, Tok::Word | Tok::QuotedIdent)
@@ -179,6 +182,10 @@ impl Parser<'_> {
     }
 
     /// `DEFAULT | NONE | ALL [EXCEPT roles] | roles`
+    ///
+    /// # Errors
+    ///
+    /// Returns a syntax error if the input does not match this rule.
     pub fn role_set(&mut self) -> Result<SetRole> {
         if self.eat_kw("DEFAULT") {
             return Ok(SetRole::Default);

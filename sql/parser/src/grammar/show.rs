@@ -1,4 +1,4 @@
-//! SHOW, DESCRIBE, EXPLAIN, HELP.
+//! Parses SHOW, DESCRIBE and EXPLAIN.
 
 use rutile_error::Result;
 
@@ -7,6 +7,9 @@ use crate::ast::{Explain, ExplainTarget, Ident, ObjectName, Show, ShowFilter, Sh
 use crate::lexer::Tok;
 
 impl Parser<'_> {
+    /// # Errors
+    ///
+    /// Returns a syntax error, or a not-supported error for forms such as SHOW RELAYLOG EVENTS.
     pub fn show(&mut self) -> Result<Statement> {
         self.expect_kw("SHOW")?;
         let what = match self.eat_any(&["BACKUPS", "RESTORES", "IMPORTS"]) {
@@ -239,7 +242,11 @@ impl Parser<'_> {
         Ok(table)
     }
 
-    /// EXPLAIN and DESCRIBE.
+    /// Parses EXPLAIN and DESCRIBE.
+    ///
+    /// # Errors
+    ///
+    /// Returns a syntax error, or a not-supported error for EXPLAIN INTO.
     pub fn explain(&mut self) -> Result<Statement> {
         self.bump();
         let mut explain =
@@ -247,7 +254,7 @@ impl Parser<'_> {
         if self.eat_kw("ANALYZE") {
             explain.analyze = true;
         } else if self.eat_kw("EXTENDED") || self.eat_kw("PARTITIONS") {
-            // Old spellings that mean the same.
+            // Obsolete modifiers that have no effect.
         }
         if self.is_kw("FORMAT") && self.peek().kind == Tok::Eq {
             self.bump();

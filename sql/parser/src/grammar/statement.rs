@@ -1,4 +1,5 @@
-//! The driver: which rule reads a statement, and the statements too small for a file of their own.
+//! Statement dispatch, and the rules for small statements such as transaction control, PREPARE, LOCK TABLES
+//! and FLUSH.
 
 use rutile_error::Result;
 
@@ -9,12 +10,16 @@ use crate::ast::{
 };
 use crate::lexer::Tok;
 
-/// Buckets of a histogram when the statement does not say how many.
+/// Default number of histogram buckets.
 const HISTOGRAM_BUCKETS: u32 = 100;
 const HISTOGRAM_BUCKETS_MAX: u64 = 1024;
 
 impl Parser<'_> {
-    /// One statement, without its semicolon.
+    /// Parses one statement, excluding its semicolon.
+    ///
+    /// # Errors
+    ///
+    /// Returns a syntax error, or a not-supported error for statements such as CALL and XA.
     pub fn statement(&mut self) -> Result<Statement> {
         if self.is(Tok::LParen) {
             return Ok(Statement::Query(Box::new(self.query()?)));

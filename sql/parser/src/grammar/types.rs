@@ -1,4 +1,4 @@
-//! Data types.
+//! Parsing of data types.
 
 use rutile_error::Result;
 
@@ -6,7 +6,7 @@ use super::cursor::Parser;
 use crate::ast::{DataType, GeometryKind, TypeName};
 use crate::lexer::Tok;
 
-/// Character sets that may stand as an introducer.
+/// Character set names that are valid as an introducer.
 const CHARSETS: &[&str] = &[
     "armscii8", "ascii", "big5", "binary", "cp1250", "cp1251", "cp1256", "cp1257", "cp850", "cp852", "cp866",
     "cp932", "dec8", "eucjpms", "euckr", "gb18030", "gb2312", "gbk", "geostd8", "greek", "hebrew", "hp8",
@@ -14,12 +14,12 @@ const CHARSETS: &[&str] = &[
     "tis620", "ucs2", "ujis", "utf16", "utf16le", "utf32", "utf8", "utf8mb3", "utf8mb4",
 ];
 
-/// Whether MySQL has a character set of this name, given in lower case.
+/// Returns whether MySQL has a character set called `name`, which must be in lower case.
 pub fn is_charset(name: &str) -> bool {
     CHARSETS.contains(&name)
 }
 
-/// What may follow a type's name in parentheses.
+/// The parenthesized arguments that a type name accepts.
 #[derive(Clone, Copy, PartialEq)]
 enum Args {
     None,
@@ -34,7 +34,11 @@ enum Args {
 }
 
 impl Parser<'_> {
-    /// A data type with its attributes (UNSIGNED, CHARACTER SET …).
+    /// Parses a data type with its attributes (UNSIGNED, CHARACTER SET, …).
+    ///
+    /// # Errors
+    ///
+    /// Returns a syntax error if the type name is unknown or its arguments are malformed.
     pub fn data_type(&mut self) -> Result<DataType> {
         let at = self.tok.start;
         let word = self.upper_word()?;

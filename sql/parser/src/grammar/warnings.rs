@@ -1,4 +1,4 @@
-//! What a text says that MySQL will not read for ever: its warnings, word for word.
+//! Deprecation warnings raised during parsing. The messages match MySQL's verbatim.
 
 use rutile_expr::context::{Level, Warning};
 
@@ -13,17 +13,17 @@ const DIGITS: &str = "Specifying number of digits for floating point data types 
 const UNSIGNED: &str = "UNSIGNED for decimal and floating point data types is deprecated and support for it will be removed in a future release.";
 
 impl Parser<'_> {
-    /// Something for which there is nothing else.
+    /// Raises warning 1681 for deprecated syntax that has no replacement.
     pub fn obsolete(&mut self, what: &str) {
         self.warn(1681, format!("'{what}' is deprecated and will be removed in a future release."));
     }
 
-    /// Something that is written otherwise today.
+    /// Raises warning 1287 for deprecated syntax that has a replacement.
     pub fn deprecated(&mut self, what: &str, instead: &str) {
         self.warn(1287, replaced(what, instead));
     }
 
-    /// Calls of functions that have successors.
+    /// Raises a warning if `name` is a deprecated function.
     pub fn note_call(&mut self, name: &str) {
         let message = match name.to_ascii_lowercase().as_str() {
             "found_rows" => "FOUND_ROWS() is deprecated and will be removed in a future release. Consider using COUNT(*) instead.".to_owned(),
@@ -34,22 +34,23 @@ impl Parser<'_> {
         self.call_warnings.push(Warning { level: Level::Warning, code: 1287, message });
     }
 
-    /// The name of a character set.
+    /// Raises a warning if `name` is a deprecated character set.
     pub fn note_charset(&mut self, name: &str) {
         self.warnings.extend(of_charset(name));
     }
 
-    /// The name of a collation, where it is a column's, a table's or the connection's.
+    /// Raises a warning if `name`, the collation of a column, table or connection, is deprecated.
     pub fn note_collation(&mut self, name: &str) {
         self.warnings.extend(of_collation(name));
     }
 
-    /// NCHAR and its like, N'…'.
+    /// Raises the warning for NCHAR, NVARCHAR, NATIONAL types and `N'…'` literals.
     pub fn note_national(&mut self) {
         self.warn(3720, NATIONAL);
     }
 
-    /// A number's type. `unsigned` is whether it was written.
+    /// Raises warnings for deprecated attributes of a numeric type. `unsigned` is true if UNSIGNED was
+    /// written explicitly.
     pub fn note_number_type(&mut self, ty: &DataType, unsigned: bool) {
         use TypeName as T;
         if ty.zerofill {
@@ -81,7 +82,7 @@ fn warning(code: u16, message: String) -> Warning {
     Warning { level: Level::Warning, code, message }
 }
 
-/// What is said of a character set's name.
+/// Returns the deprecation warning for a character set name, if any.
 pub fn of_charset(name: &str) -> Option<Warning> {
     match name {
         "utf8" => Some(warning(3719, UTF8.to_owned())),
@@ -92,7 +93,7 @@ pub fn of_charset(name: &str) -> Option<Warning> {
     }
 }
 
-/// What is said of a collation's name.
+/// Returns the deprecation warning for a collation name, if any.
 pub fn of_collation(name: &str) -> Option<Warning> {
     let rest = name.strip_prefix("utf8mb3_").or_else(|| name.strip_prefix("utf8_"))?;
     let message = format!(

@@ -1,8 +1,11 @@
-//! What statements that differ in values only have in common: their tokens in one spelling, with `?` for values, `...` for lists of them.
+//! Statement digests: the normalized form shared by statements that differ only in their literals. Tokens get
+//! a canonical spelling, values become `?` and value lists become `...`.
 //!
-//! A digest is MySQL's: the text is the same, and so is its hash, which is made of numbers that MySQL's parser has for the tokens
-//! (`digest_tokens.txt`, asked of a server by `scripts/digest_tokens.py`). Source: MySQL's manual, "Performance Schema Statement Digests
-//! and Sampling"; the shorter forms are made while tokens are added, from the one or two that were added last.
+//! Both the text and the hash match MySQL's. The hash covers MySQL's token numbers, which
+//! `scripts/digest_tokens.py` extracts from a server into `digest_tokens.txt`. Reductions are applied as
+//! tokens are added, based on the last one or two tokens.
+//!
+//! Source: the MySQL manual, "Performance Schema Statement Digests and Sampling".
 
 use std::borrow::Cow;
 use std::sync::LazyLock;
@@ -17,12 +20,12 @@ use crate::lexer::{Lexer, Tok, Token, unescape};
 use crate::options::ParseOptions;
 use rutile_error::{Error, Result};
 
-/// Tokens are collected up to so many bytes: `max_digest_length`.
+/// Maximum size of the token stream (`max_digest_length`).
 const BYTES_MAX: usize = 1024;
-/// Longer words are names.
+/// Maximum length of a keyword. Longer words are identifiers.
 const KEYWORD_BYTES_MAX: usize = 40;
 
-/// Keywords with one meaning are written as the last of them.
+/// Keyword synonyms, as (keyword, canonical spelling).
 const SYNONYMS: &[(&str, &str)] = &[
     ("ANY", "SOME"),
     ("BIGINT", "INT8"),
@@ -67,7 +70,7 @@ const SYNONYMS: &[(&str, &str)] = &[
     ("VARIANCE", "VAR_POP"),
 ];
 
-/// Functions that are keywords only when their parenthesis follows at once.
+/// Function names that are keywords only when directly followed by a parenthesis.
 const FUNCTIONS: &[&str] = &[
     "ADDDATE",
     "BIT_AND",
@@ -105,10 +108,12 @@ const FUNCTIONS: &[&str] = &[
     "VAR_SAMP",
 ];
 
-/// Words behind which no value begins, so that a sign there is an operator between two values; BY is one, too.
+/// Tokens after which `+` and `-` are kept as operators rather than merged into a number. MySQL treats BY
+/// this way too.
 const ENDS_OF_VALUES: &[&str] = &[")", "TRUE", "FALSE", "BY", "END", "NULL", "}"];
 
-/// Words and signs behind which a value may begin: NULL is one there, and a part of a type or a condition elsewhere.
+/// Tokens that can precede a value. After them NULL is a literal; elsewhere it is part of a type or a
+/// predicate.
 const BEGINS_OF_VALUES: &[&str] = &[
     "(",
     ",",
@@ -161,23 +166,23 @@ const BEGINS_OF_VALUES: &[&str] = &[
     "XOR",
 ];
 
-/// A token: the place of its text in [`WORDS`].
+/// A token, as an index into [`TOKENS`].
 type Word = u16;
 
 struct Words {
-    /// Number and text.
+    /// MySQL token number and text.
     list: Vec<(u16, &'static str)>,
-    /// Those of hints have a `+` before them.
+    /// Tokens by text. Hint tokens have a `+` prefix.
     by_text: AHashMap<&'static str, Word>,
-    /// By the keyword as it is written; with it, whether it is one only before a parenthesis.
+    /// Tokens by source keyword, with a flag that is true if it is a keyword only before a parenthesis.
     keywords: AHashMap<&'static str, (Word, bool)>,
     ends_value: Vec<bool>,
 }
 
 static WORDS: LazyLock<Words> = LazyLock::new(|| {
     let number = |line: &'static str| {
-        let (number, text) = line.split_once(' ').expect("a number and a text");
-        (number.parse().expect("a number"), text)
+        let (number, text) = line.split_once(' ').expect("line has a number and a text");
+        (number.parse().expect("token number is valid"), text)
     };
     let mut list: Vec<(u16, &str)> = include_str!("digest_tokens.txt").lines().map(number).collect();
     let signs = ["(", ")", ",", ".", "+", "-", "*", "/", "%", "^", "&", "~", ":", "@", "{", "}", ";"];
@@ -188,7 +193,7 @@ static WORDS: LazyLock<Words> = LazyLock::new(|| {
     };
     let functions = FUNCTIONS.iter().copied();
     let known = list.iter().map(|(_, text)| *text).collect::<std::collections::HashSet<_>>();
-    // No statement of ours has them; they have a text all the same.
+    // Keywords without a token number do not occur in supported statements, but still need a text.
     let rare: Vec<&str> = keywords::all()
         .iter()
         .map(|(word, _)| written(word))
@@ -208,7 +213,7 @@ static WORDS: LazyLock<Words> = LazyLock::new(|| {
     Words { list, by_text, keywords, ends_value }
 });
 
-/// Those that rules name.
+/// The tokens that the reduction rules refer to.
 struct Marks {
     value: Word,
     values: Word,
@@ -261,24 +266,25 @@ static MARKS: LazyLock<Marks> = LazyLock::new(|| {
 enum Piece<'a> {
     Word(Word),
     Name(Cow<'a, str>),
-    /// What is left of the `@` in a hint.
+    /// An identifier followed by `@` in a hint.
     NameAt(Cow<'a, str>),
-    /// `ORDER BY 1`
+    /// A positional column reference, as in `ORDER BY 1`.
     Column(u32),
 }
 
-/// A statement without its values.
+/// The normalized token stream of a statement.
 pub struct Digest<'a> {
     pieces: Vec<Piece<'a>>,
     bytes: usize,
-    /// More tokens came than are kept.
+    /// The token stream reached its size limit and was truncated.
     full: bool,
-    /// For each open parenthesis and the statement itself: whether a list of ORDER BY, GROUP BY or PARTITION BY goes on there.
+    /// For the statement and each open parenthesis, whether an ORDER BY, GROUP BY or PARTITION BY list is in
+    /// progress.
     lists: Vec<bool>,
 }
 
 impl<'a> Digest<'a> {
-    /// Of a text up to the end of its first statement.
+    /// Computes the digest of the first statement in `sql`.
     pub fn of(sql: &'a [u8], options: ParseOptions) -> Digest<'a> {
         let mut digest = Digest { pieces: Vec::with_capacity(32), bytes: 0, full: false, lists: vec![false] };
         let mut lexer = Lexer::new(sql, options.ansi_quotes, !options.no_backslash_escapes);
@@ -294,7 +300,7 @@ impl<'a> Digest<'a> {
         digest
     }
 
-    /// `DIGEST`: SHA-256 of the tokens' numbers and names.
+    /// Returns `DIGEST`: the SHA-256 hash of the token numbers and identifiers.
     pub fn hash(&self) -> [u8; 32] {
         let mut bytes = Vec::with_capacity(self.bytes);
         let name = |bytes: &mut Vec<u8>, word: Word, name: &str| {
@@ -318,7 +324,7 @@ impl<'a> Digest<'a> {
         Sha256::digest(&bytes).into()
     }
 
-    /// `DIGEST_TEXT`
+    /// Returns `DIGEST_TEXT`.
     pub fn text(&self) -> String {
         let mut out = String::with_capacity(2 * self.bytes);
         for piece in &self.pieces {
@@ -338,7 +344,7 @@ impl<'a> Digest<'a> {
         out
     }
 
-    /// The word that was added `back` words ago; a name hides what is before it.
+    /// Returns the token `back` positions before the last one, or `None` if an identifier is in between.
     fn last(&self, back: usize) -> Option<Word> {
         let word = |piece: &Piece<'_>| match piece {
             Piece::Word(word) => Some(*word),
@@ -409,7 +415,8 @@ impl<'a> Digest<'a> {
         }
     }
 
-    /// `ORDER BY 1, 2`: such a number names a column, and is kept.
+    /// Returns the number if the token is a positional column reference, as in `ORDER BY 1, 2`. Such numbers
+    /// are not normalized.
     fn column(&self, token: Token, next: Token, sql: &[u8]) -> Option<u32> {
         let begins = self.last(0) == Some(MARKS.by) || self.last(0) == Some(MARKS.comma);
         let follows_value = self.last(0) == Some(MARKS.comma)
@@ -430,7 +437,7 @@ impl<'a> Digest<'a> {
         ends.then(|| std::str::from_utf8(&sql[token.start..token.end]).ok()?.parse().ok()).flatten()
     }
 
-    /// Signs that belong to the number behind them.
+    /// Removes the unary signs that precede a numeric literal.
     fn drop_signs(&mut self) {
         while let (Some(sign), Some(before)) = (self.last(0), self.last(1)) {
             let is_sign = sign == MARKS.minus || sign == MARKS.plus;
@@ -475,7 +482,7 @@ impl<'a> Digest<'a> {
         self.push(Piece::Word(one));
     }
 
-    /// `@name`, of which only a name in backquotes is kept.
+    /// Adds a user variable. Only a backquoted name is preserved.
     fn user_variable(&mut self, text: &'a [u8]) {
         self.push(Piece::Word(MARKS.at));
         match text.get(1) {
@@ -498,7 +505,7 @@ impl<'a> Digest<'a> {
         };
         let known = known.filter(|(_, is_function)| opens || !is_function);
         let name = String::from_utf8_lossy(text);
-        // What has a dot beside it is a name, whatever it says; but for `@@global.x`.
+        // A word next to a dot is always an identifier, except in `@@global.x`.
         let has_dot = behind.first() == Some(&b'.') && self.last(0) != Some(MARKS.at);
         if self.last(0) == Some(MARKS.dot) || has_dot {
             return self.push(Piece::Name(name));
@@ -508,7 +515,7 @@ impl<'a> Digest<'a> {
         }
         let Some((word, _)) = known else { return self.push(Piece::Name(name)) };
         let shown = |word: Option<Word>| word.map_or("", |word| WORDS.list[usize::from(word)].1);
-        // `NOT NULL` is a value where one may stand before the NOT.
+        // In `NOT NULL`, NULL is a value if a value could start before the NOT.
         let before = match shown(self.last(0)) {
             "NOT" => shown(self.last(1)),
             before => before,
@@ -534,7 +541,7 @@ impl<'a> Digest<'a> {
         }
     }
 
-    /// `/*+ … */` behind the verb.
+    /// Adds the `/*+ … */` hint comment that follows a keyword, if any.
     fn hint(&mut self, between: &'a [u8], options: ParseOptions) {
         let Some(inner) = between.trim_ascii_start().strip_prefix(b"/*+") else { return };
         let inner = &inner[..memchr::memmem::find(inner, b"*/").unwrap_or(inner.len())];
@@ -579,7 +586,7 @@ impl<'a> Digest<'a> {
     }
 }
 
-/// The name in a text with its quotes.
+/// Removes the quotes from a quoted identifier.
 fn unquoted(text: &[u8]) -> Cow<'_, str> {
     let inner = &text[1..text.len() - 1];
     match memchr::memchr(text[0], inner) {
@@ -588,7 +595,11 @@ fn unquoted(text: &[u8]) -> Cow<'_, str> {
     }
 }
 
-/// Hash and text of a statement, which must be one.
+/// Returns the digest hash and text of a single statement.
+///
+/// # Errors
+///
+/// Returns error 3676 if `sql` is not exactly one valid statement.
 pub fn digest(sql: &[u8], options: ParseOptions) -> Result<([u8; 32], String)> {
     let parsed =
         parse_one(sql, options).map_err(|error| Error::ParseErrorInDigestFn { reason: error.to_string() })?;

@@ -1,32 +1,33 @@
-//! Texts that differ in literals only, brought to one form.
+//! Parameterizes SQL text for the non-prepared plan cache, so that statements that differ only in literals
+//! share one form.
 //!
-//! [`parameters`] finds literals that are mere values: those that a WHERE clause compares something with, those that UPDATE assigns or adds
-//! and INSERT lists; and gives the text with a `?` in their places. Nothing else is replaced: a literal in the select list is its
-//! title, one in LIMIT or ORDER BY has a meaning of its own, and one beside an operator, a type or a character set's name belongs to
-//! that.
+//! [`parameterize`] replaces with `?` the literals that are plain values: those compared in a WHERE clause,
+//! assigned or added by UPDATE, or listed by INSERT. No other literal is replaced. One in the select list
+//! determines the column name, one in LIMIT or ORDER BY has a special meaning, and one next to an operator, a
+//! type or a character set introducer is part of that construct.
 
 use rutile_expr::types::{Datum, Decimal};
 
 use crate::lexer::{Lexer, Tok, Token};
 use crate::options::ParseOptions;
 
-/// A text whose literals became parameters.
+/// SQL text whose literals have been replaced by parameters.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Parameters {
-    /// The text with `?`.
+    /// The text with `?` markers.
     pub text: Vec<u8>,
-    /// Their values: integers, strings, and decimals that are stored.
+    /// The extracted values: integers, strings, and decimals that are assigned or inserted.
     pub values: Vec<Datum>,
 }
 
-/// Texts with more literals are left alone: they are seldom sent twice.
+/// Maximum number of literals. Statements with more are rarely repeated.
 const VALUES_MAX: usize = 64;
-/// Longer decimals may be cut, with a warning.
+/// Maximum length of a decimal literal. Longer ones may be truncated with a warning.
 const DECIMAL_CHARS_MAX: usize = 30;
-/// Longer texts are left alone.
+/// Maximum length of a statement to parameterize.
 const TEXT_BYTES_MAX: usize = 4096;
 
-/// Words behind which literals are no mere values any more.
+/// Keywords after which no more literals are parameterized.
 const ENDS: &[&[u8]] = &[
     b"GROUP",
     b"HAVING",
@@ -46,16 +47,16 @@ const ENDS: &[&[u8]] = &[
     b"AS",
 ];
 
-/// Which literals are values here.
+/// The clause being scanned, which determines the literals to parameterize.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stage {
-    /// None.
+    /// No literals are parameterized.
     Verbatim,
     /// `SET column = value`
     Set,
     /// `VALUES (value, …), …`
     Values,
-    /// `WHERE something = value`
+    /// `WHERE expr = value`
     Where,
 }
 
@@ -64,9 +65,9 @@ struct Scan<'a> {
     stage: Stage,
     is_insert: bool,
     depth: usize,
-    /// The depth of the `IN (…)` list we are in.
+    /// Parenthesis depth of the enclosing `IN (…)` list.
     list: Option<usize>,
-    /// BETWEEN came, and its AND did not.
+    /// A BETWEEN is waiting for its AND.
     between: bool,
     /// The last token was the AND of a BETWEEN.
     upper: bool,
@@ -74,11 +75,12 @@ struct Scan<'a> {
     after_in: bool,
     before: Tok,
     out: Parameters,
-    /// Up to here the text was copied.
+    /// Offset up to which the text has been copied to the output.
     copied: usize,
 }
 
-/// `None`: a text of another kind, or of several statements, or one that has parameters of its own.
+/// Replaces eligible literals with parameters. Returns `None` if there are none, or if the text is another
+/// kind of statement, has several statements or already has parameters.
 pub fn parameters(sql: &[u8], options: ParseOptions) -> Option<Parameters> {
     if sql.len() > TEXT_BYTES_MAX || memchr::memmem::find(sql, b"/*").is_some() {
         return None;
@@ -131,7 +133,7 @@ fn is_word(sql: &[u8], token: Token, word: &[u8]) -> bool {
 }
 
 impl Scan<'_> {
-    /// Whether a literal at this place is a value, when `next` comes behind it.
+    /// Returns true if the current literal, followed by `next`, can be parameterized.
     fn is_value(&self, kind: Tok, next: Token) -> bool {
         let word = |word: &[u8]| is_word(self.sql, next, word);
         let ends = match next.kind {
@@ -146,7 +148,8 @@ impl Scan<'_> {
                 let is_added = matches!(self.before, Tok::Plus | Tok::Minus) && kind != Tok::Str;
                 self.depth == 0 && (self.before == Tok::Eq || is_added)
             }
-            // It is brought to the type of what it is compared with when the plan is made.
+            // A decimal is converted to the type of the other operand at plan time, so it must stay a
+            // literal.
             Stage::Where if kind == Tok::Decimal => false,
             Stage::Values => self.depth == 1 && matches!(self.before, Tok::LParen | Tok::Comma),
             Stage::Where => {
@@ -170,7 +173,7 @@ impl Scan<'_> {
         Some(())
     }
 
-    /// Goes past a token; true when nothing behind it is a value.
+    /// Advances past a token. Returns true if no later literal can be parameterized.
     fn pass(&mut self, token: Token) -> bool {
         let (mut upper, mut after_in) = (false, false);
         match token.kind {
@@ -213,7 +216,7 @@ impl Scan<'_> {
     }
 }
 
-/// The value of a literal that means itself: an integer of 64 bits, a decimal, a string in UTF-8 without escapes.
+/// Returns the value of a simple literal: a 64-bit integer, a decimal, or a UTF-8 string without escapes.
 fn value_of(kind: Tok, text: &[u8], escapes: bool) -> Option<Datum> {
     let text = std::str::from_utf8(text).ok()?;
     if kind == Tok::Int {
@@ -243,7 +246,7 @@ mod tests {
     }
 
     fn becomes(sql: &str, text: &str, values: &[&str]) {
-        let (found, found_values) = normal(sql).unwrap_or_else(|| panic!("nothing in {sql}"));
+        let (found, found_values) = normal(sql).unwrap_or_else(|| panic!("no parameters in {sql}"));
         assert_eq!(found, text);
         assert_eq!(found_values, values, "{sql}");
     }
@@ -309,7 +312,7 @@ mod tests {
         let ansi = ParseOptions { ansi_quotes: true, ..ParseOptions::default() };
         assert_eq!(parameters(b"SELECT a FROM t WHERE a = \"b\"", ansi), None);
         let plain = ParseOptions { no_backslash_escapes: true, ..ParseOptions::default() };
-        let found = parameters(b"SELECT a FROM t WHERE a = 'b\\n'", plain).expect("a value");
+        let found = parameters(b"SELECT a FROM t WHERE a = 'b\\n'", plain).expect("statement has a parameter");
         assert_eq!(found.values, [Datum::String("b\\n".to_owned())]);
     }
 }

@@ -1,12 +1,15 @@
-//! Hints as a part of a text that can be taken out of one statement and put into another that is the same but for its values and hints:
-//! `/*+ … */`, `USE | FORCE | IGNORE INDEX (…)`, and `SELECT STRAIGHT_JOIN`.
+//! Copies hints from one statement to another that differs only in its literals and hints, as plan bindings
+//! require.
+//!
+//! The hints are `/*+ … */`, `USE | FORCE | IGNORE INDEX (…)` and `SELECT STRAIGHT_JOIN`.
 
 use std::ops::Range;
 
 use crate::lexer::{Lexer, Tok, Token};
 use crate::options::ParseOptions;
 
-/// A hint: its place in the text, and how many words stand before it. Statements that differ in values have the same words.
+/// A hint's byte range and the number of words that precede it. Statements that differ only in literals have
+/// the same words.
 struct Found {
     words: usize,
     place: Range<usize>,
@@ -15,7 +18,7 @@ struct Found {
 struct Scan<'a> {
     sql: &'a [u8],
     hints: Vec<Found>,
-    /// Where each word that is no part of a hint ends.
+    /// End offset of each word that is not part of a hint.
     word_ends: Vec<usize>,
 }
 
@@ -48,7 +51,7 @@ fn scan(sql: &[u8], options: ParseOptions) -> Scan<'_> {
             continue;
         }
         after_select = scan.is(token, &["SELECT"]);
-        // NULL stands where values do.
+        // NULL, TRUE and FALSE are literals, so they do not count as words.
         if matches!(token.kind, Tok::Word | Tok::QuotedIdent) && !scan.is(token, &["NULL", "TRUE", "FALSE"]) {
             scan.word_ends.push(token.end);
             let between = &sql[token.end..next.start.max(token.end)];
@@ -65,7 +68,7 @@ fn scan(sql: &[u8], options: ParseOptions) -> Scan<'_> {
     scan
 }
 
-/// The text without its hints.
+/// Returns the text with its hints removed.
 pub fn without_hints(sql: &[u8], options: ParseOptions) -> Vec<u8> {
     let mut out = Vec::with_capacity(sql.len());
     let mut copied = 0;
@@ -77,7 +80,7 @@ pub fn without_hints(sql: &[u8], options: ParseOptions) -> Vec<u8> {
     out
 }
 
-/// `sql` with the hints of `hinted` in place of its own.
+/// Returns `sql` with its own hints replaced by those of `hinted`.
 pub fn with_hints_of(hinted: &[u8], sql: &[u8], options: ParseOptions) -> Vec<u8> {
     let plain = without_hints(sql, options);
     let ends = scan(&plain, options).word_ends;

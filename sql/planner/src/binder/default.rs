@@ -1,4 +1,4 @@
-//! Expressions that a table keeps as texts (defaults, generated columns, CHECK constraints), bound over its rows.
+//! Binding of expressions that a table stores as SQL text: defaults, generated columns and CHECK constraints.
 
 use std::collections::HashSet;
 use std::rc::Rc;
@@ -15,12 +15,21 @@ use rutile_catalog::model::{ColumnDefault, ColumnInfo, TableInfo};
 use rutile_error::{Error, Result};
 use rutile_parser::ast;
 
-/// The table's expression defaults: offset of the column, and the expression over the row (`Expr::Column(offset)`).
+/// Binds the table's expression defaults. Returns each column's offset and its expression over the row
+/// (`Expr::Column(offset)`).
+///
+/// # Errors
+///
+/// Fails if a stored default expression cannot be parsed or bound.
 pub fn bind_defaults(db: &str, table: &TableInfo, ctx: BindContext<'_>) -> Result<Vec<(usize, Expr)>> {
     Binder::new(ctx, 0).defaults_over_row(db, table)
 }
 
-/// The table's enforced CHECK constraints and generated columns.
+/// Binds the table's enforced CHECK constraints, generated columns and partitioning function.
+///
+/// # Errors
+///
+/// Fails if a stored expression cannot be parsed or bound.
 pub fn bind_rules(table: &TableInfo, ctx: BindContext<'_>) -> Result<RowRules> {
     let mut binder = Binder::new(ctx, 0);
     binder.own_columns = &table.columns;
@@ -37,14 +46,19 @@ pub fn bind_rules(table: &TableInfo, ctx: BindContext<'_>) -> Result<RowRules> {
     Ok(rules)
 }
 
-/// An expression over these columns by offset.
+/// Parses and binds an expression over `columns`, which are referenced by offset.
+///
+/// # Errors
+///
+/// Fails if `text` is not a valid expression over these columns.
 pub fn bind_over_columns(text: &str, columns: &[ColumnInfo], ctx: BindContext<'_>) -> Result<Expr> {
     let mut binder = Binder::new(ctx, 0);
     binder.own_columns = columns;
     binder.bind_text(text, &row_of(written_columns(columns))?)
 }
 
-/// All columns of a row by offset, also those that nobody can name any more, or not yet: they are written. Each name stands for one.
+/// Returns the row's columns by offset, including those that are being added or dropped, as they are still
+/// written. If a name occurs twice, the first column wins.
 fn written_columns(all: &[ColumnInfo]) -> Vec<OutputColumn> {
     let mut names = HashSet::with_capacity(all.len());
     let mut columns = Vec::with_capacity(all.len());
@@ -56,14 +70,19 @@ fn written_columns(all: &[ColumnInfo]) -> Vec<OutputColumn> {
     columns
 }
 
-/// What names mean in an expression over these columns.
+/// Builds the name scope for an expression over `columns`.
 fn row_of(columns: impl IntoIterator<Item = OutputColumn>) -> Result<Rc<ScopeChain>> {
     let mut scope = Scope::default();
     scope.add_table("", "", columns.into_iter().map(|column| (column, true)))?;
     Ok(Rc::new(ScopeChain::new(scope, None)))
 }
 
-/// The SET clause of LOAD DATA: offset of the column, and the value over a row of the table with the `variables` behind it.
+/// Binds the SET clause of LOAD DATA. Returns each column's offset and its value, an expression over a table
+/// row followed by `variables`.
+///
+/// # Errors
+///
+/// Fails if a column is unknown, a value cannot be bound, or a value contains a subquery.
 pub fn bind_load(
     target: &InsertTarget,
     variables: &[(&str, FieldType)],
@@ -99,7 +118,7 @@ pub fn bind_load(
 }
 
 impl Binder<'_> {
-    /// As [`bind_defaults`].
+    /// Implements [`bind_defaults`].
     pub(super) fn defaults_over_row(&mut self, db: &str, table: &TableInfo) -> Result<Vec<(usize, Expr)>> {
         let mut bound = Vec::new();
         for (offset, column) in table.public_columns() {
@@ -112,7 +131,7 @@ impl Binder<'_> {
         Ok(bound)
     }
 
-    /// A default's text over these columns.
+    /// Parses and binds a default expression over `columns`.
     pub(super) fn bind_default(
         &mut self,
         text: &str,
@@ -124,7 +143,7 @@ impl Binder<'_> {
     fn bind_text(&mut self, text: &str, row: &Rc<ScopeChain>) -> Result<Expr> {
         let mut names = ExprScope::new(row, Clause::FieldList);
         match rutile_parser::parse_expr(text)? {
-            // Its elements are converted when the row is written.
+            // The array's elements are converted when the row is written.
             ast::Expr::Cast { expr, array: true, .. } => {
                 let document = self.bind_expr(&expr, &mut names)?;
                 let json = FieldType::new(MysqlType::Json);
@@ -135,7 +154,7 @@ impl Binder<'_> {
         }
     }
 
-    /// `DEFAULT(column)`: its constant; computed defaults have none.
+    /// Binds `DEFAULT(column)` to the column's constant default. Expression defaults are rejected.
     pub(super) fn default_constant(&mut self, info: &ColumnInfo) -> Result<Expr> {
         use ColumnDefault as D;
         let typed_null =

@@ -1,6 +1,11 @@
-//! Optimizer hints of a SELECT: about its joins (`STRAIGHT_JOIN`, `JOIN_FIXED_ORDER()`, `JOIN_ORDER(t, …)`, `JOIN_PREFIX(t, …)`,
-//! `LEADING(t, …)`, `HASH_JOIN(t, …)`, `MERGE_JOIN(t, …)`, `INL_JOIN(t, …)`, `INL_HASH_JOIN(t, …)`) and its indexes (`INDEX(t i, …)`, `NO_INDEX(t i, …)` and their
-//! like). The others have nothing to choose here. Names that are none of the block's tables and indexes are warnings.
+//! Optimizer hints of a SELECT.
+//!
+//! - Join order: `STRAIGHT_JOIN`, `JOIN_FIXED_ORDER()`, `JOIN_ORDER(t, …)`, `JOIN_PREFIX(t, …)`, `LEADING(t,
+//!   …)`.
+//! - Join method: `HASH_JOIN(t, …)`, `MERGE_JOIN(t, …)`, `INL_JOIN(t, …)`, `INL_HASH_JOIN(t, …)`.
+//! - Indexes: `INDEX(t i, …)`, `NO_INDEX(t i, …)` and their variants.
+//!
+//! Other hints are ignored. A name that matches no table or index of the query block raises a warning.
 
 use rutile_expr::context::{Level, Warnings};
 
@@ -10,7 +15,7 @@ use rutile_error::Error;
 use rutile_parser::ast;
 use rutile_parser::ast::Hint;
 
-/// `MAX_EXECUTION_TIME(n)` of a statement's own SELECT, in milliseconds.
+/// Returns the `MAX_EXECUTION_TIME(n)` hint of the top-level SELECT, in milliseconds.
 pub fn execution_time_ms(query: &ast::Query) -> Option<u64> {
     let mut body = &query.body;
     while let ast::SetExpr::SetOp { left, .. } = body {
@@ -20,7 +25,7 @@ pub fn execution_time_ms(query: &ast::Query) -> Option<u64> {
     select.hints.iter().find(|hint| hint.name == "MAX_EXECUTION_TIME")?.number
 }
 
-/// Puts what the hints say on the plan of a FROM clause.
+/// Applies the hints of `select` to the plan of its FROM clause.
 pub(super) fn apply(mut plan: LogicalPlan, select: &ast::Select, warnings: &Warnings) -> LogicalPlan {
     if select.straight_join {
         straighten(&mut plan);
@@ -41,7 +46,7 @@ pub(super) fn apply(mut plan: LogicalPlan, select: &ast::Select, warnings: &Warn
     plan
 }
 
-/// The hint's tables, as far as the block has them.
+/// Returns the hint's tables that exist in the query block, and raises a warning for each of the others.
 fn known_tables(plan: &LogicalPlan, hint: &Hint, warnings: &Warnings) -> Vec<String> {
     let takes_tables = !matches!(hint.name.as_str(), "QB_NAME" | "RESOURCE_GROUP");
     let mut known = Vec::new();
@@ -53,7 +58,7 @@ fn known_tables(plan: &LogicalPlan, hint: &Hint, warnings: &Warnings) -> Vec<Str
             known.push(table.name.clone());
         } else {
             let place = match hint.name.as_str() {
-                // Of one table there is no order.
+                // Join order hints do not apply to a single table.
                 "JOIN_ORDER" | "JOIN_PREFIX" | "JOIN_SUFFIX" | "LEADING" => match plan {
                     LogicalPlan::Join(_) => String::new(),
                     _ => continue,
@@ -78,7 +83,7 @@ fn has_table(plan: &LogicalPlan, name: &str) -> bool {
     }
 }
 
-/// Without names all indexes are meant.
+/// Adds an index hint to the matching scans. A hint without index names applies to all indexes.
 fn choose_indexes(plan: &mut LogicalPlan, hint: &Hint, kind: IndexHintKind, warnings: &Warnings) {
     match plan {
         LogicalPlan::Scan(scan)
@@ -126,7 +131,8 @@ fn set_method(plan: &mut LogicalPlan, tables: &[String], method: JoinMethod) {
     }
 }
 
-/// The named tables first, in that order, then the others as written. Outer joins keep their place.
+/// Reorders a join so that the named tables come first, in the given order, followed by the others as
+/// written. Outer joins are not reordered.
 fn lead(plan: LogicalPlan, tables: &[String]) -> LogicalPlan {
     let known = |plan: &LogicalPlan| tables.iter().position(|name| is_named(plan, name));
     let (mut nodes, mut conditions) = (Vec::new(), Vec::new());

@@ -1,4 +1,4 @@
-//! JSON_TABLE and JSON_VALUE.
+//! Binding of JSON_TABLE and JSON_VALUE.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use rutile_error::{Error, Result};
 use rutile_parser::ast;
 use rutile_parser::ast::{JsonColumn, JsonOtherwise};
 
-/// What JSON_VALUE gives without RETURNING.
+/// Length of the VARCHAR that JSON_VALUE returns without RETURNING.
 const VALUE_LENGTH: u32 = 512;
 
 fn path(text: &str) -> Result<Path> {
@@ -28,7 +28,8 @@ fn path(text: &str) -> Result<Path> {
 }
 
 impl Binder<'_> {
-    /// A document's rows, as a plan that reads nothing; `beside` has the columns that the document may be made of.
+    /// Binds JSON_TABLE as a plan with no input table. `lateral_scope` holds the columns that the document
+    /// may reference.
     pub(super) fn bind_json_table(
         &mut self,
         table: &ast::JsonTable,
@@ -98,7 +99,7 @@ impl Binder<'_> {
         types::field_type(name, ty, ty.collate.as_deref(), Collation::DEFAULT)
     }
 
-    /// The text of a DEFAULT is a document.
+    /// Binds an `ON EMPTY` or `ON ERROR` clause. A DEFAULT string is parsed as a JSON document.
     fn json_default(&self, written: &JsonOtherwise, name: &str, ty: &FieldType) -> Result<Otherwise> {
         let literal = match written {
             JsonOtherwise::Null => return Ok(Otherwise::Null),

@@ -1,4 +1,4 @@
-//! Notes what the names of a query mean, for whoever writes it down in canonical form.
+//! Records how the names of a query resolve, so that the query can be printed in canonical form.
 
 use super::query::select::Item;
 use super::scope::{Clause, same};
@@ -7,7 +7,7 @@ use crate::plan::schema::OutputColumn;
 use rutile_parser::ast;
 use rutile_parser::ast::{ColumnName, Meaning};
 
-/// A column as canonical texts name it: with its database unless its table has an alias.
+/// Returns a column's canonical name, which includes the database unless the table has an alias.
 pub(super) fn written(column: &OutputColumn) -> ColumnName {
     let of_named_table = !column.db.is_empty() && column.table == column.org_table;
     ColumnName {
@@ -18,7 +18,7 @@ pub(super) fn written(column: &OutputColumn) -> ColumnName {
 }
 
 impl Binder<'_> {
-    /// A name in an expression.
+    /// Records the resolution of a column name in an expression.
     pub(super) fn note_column(&mut self, name: &ColumnName, names: &ExprScope<'_>) {
         if let Some(meanings) = &mut self.meanings
             && let Some(meaning) = meaning_of(name, names)
@@ -27,7 +27,8 @@ impl Binder<'_> {
         }
     }
 
-    /// A name that is an item of the select list. In ORDER BY it is what the item shows, unless that is computed of groups.
+    /// Records a name that resolves to a select list item. In ORDER BY it is printed as the item's
+    /// expression, unless the item is aggregated or is an alias in a grouped query.
     pub(super) fn note_item(
         &mut self,
         name: &ColumnName,
@@ -53,7 +54,7 @@ impl Binder<'_> {
         meanings.note_column(name, meaning);
     }
 
-    /// What `*` shows.
+    /// Records the columns that a wildcard expands to.
     pub(super) fn note_list<'c>(
         &mut self,
         item: &ast::SelectItem,
@@ -74,7 +75,7 @@ fn meaning_of(name: &ColumnName, names: &ExprScope<'_>) -> Option<Meaning> {
     {
         return Some(title(item));
     }
-    // The columns of a set operation are no table's.
+    // The columns of a set operation do not belong to a table.
     let is_of_union = |(db, alias): &(String, String)| db.is_empty() && alias.is_empty();
     if names.chain.scope.tables.first().is_some_and(is_of_union)
         && let Ok(Some(column)) = names.chain.scope.find(name, names.clause)

@@ -1,10 +1,13 @@
-//! Names, types and collations: syntax tree to logical plan.
+//! The binder: resolves names, types and collations, and turns an AST into a logical plan.
 //!
-//! A query block is bound in MySQL's order: FROM, WHERE, the select list, GROUP BY, HAVING, ORDER BY, LIMIT. Every column a node
-//! computes has an id unique in the statement, and expressions refer to ids, so that a subquery refers to an outer column like to
-//! its own, and the optimizer moves nodes freely. Every subquery and every common table expression is bound once. A subquery that
-//! depends on nothing outside is run once, before the statement ([`crate::plan::SubqueryPlan`]); the others are Applies, of which the
-//! optimizer makes joins.
+//! A query block is bound in MySQL's order: FROM, WHERE, the select list, GROUP BY, HAVING, ORDER BY, LIMIT.
+//! Every column that a plan node produces has an id that is unique in the statement, and expressions refer to
+//! columns by id. A subquery therefore refers to an outer column as it does to its own, and the optimizer can
+//! move nodes freely.
+//!
+//! Every subquery and common table expression is bound once. An uncorrelated subquery runs once, before the
+//! statement (`SubqueryPlan`). A correlated subquery becomes an Apply node, which the optimizer decorrelates
+//! into a join.
 
 mod default;
 pub mod dml;
@@ -45,15 +48,16 @@ pub use default::{bind_defaults, bind_load, bind_over_columns, bind_rules};
 pub use partition::{bind_router, partition_key};
 pub use view::{ViewQuery, is_mergeable, resolve_view, shows_rows, view_columns};
 
-/// What names and literals are bound against.
+/// The context in which names and literals are bound.
 #[derive(Clone, Copy)]
 pub struct BindContext<'a> {
     pub statement: &'a StatementContext,
-    /// Types of the parameters' values; empty while a statement is only prepared.
+    /// Types of the parameter values; empty while a statement is being prepared.
     pub param_types: &'a [FieldType],
 }
 
-/// The types of an execution's parameter values: what a client binds decides, not the place where it is used.
+/// Returns the parameter types of one execution. They depend on the values that the client binds, not on
+/// where the parameters are used.
 pub fn param_types(eval: &rutile_expr::EvalContext) -> Vec<FieldType> {
     use rutile_expr::types::field_type::LENGTH_UNSPECIFIED;
     use rutile_expr::types::{Datum, MysqlType};
@@ -71,7 +75,12 @@ pub fn param_types(eval: &rutile_expr::EvalContext) -> Vec<FieldType> {
     eval.params.iter().map(ty).collect()
 }
 
-/// The plan of a statement that has one: queries, statements that change rows, EXPLAIN of them.
+/// Binds and optimizes a query, a DML statement, or an EXPLAIN of either.
+///
+/// # Errors
+///
+/// Fails if binding or optimization fails, with `UpdateWithoutKey` if `sql_safe_updates` forbids a full table
+/// scan, or if EXPLAIN has an invalid format or lacks privileges on a view's tables (1345).
 pub fn plan(statement: &ast::Statement, params: usize, ctx: BindContext<'_>) -> Result<Plan> {
     let ast::Statement::Explain(explain) = statement else {
         let bound = bind(statement, params, ctx)?;
@@ -92,7 +101,7 @@ pub fn plan(statement: &ast::Statement, params: usize, ctx: BindContext<'_>) -> 
         None => variable("explain_format")?.as_str().unwrap_or_default().to_owned(),
     };
     let format = match Format::parse(&format).ok_or(Error::UnknownExplainFormat { name: format })? {
-        // Its documents tell of runs in the second version only.
+        // Only version 2 of the JSON format can show execution statistics.
         Format::Json(_) if !explain.analyze => {
             Format::Json(variable("explain_json_format_version")?.as_i64().unwrap_or(1) as u8)
         }
@@ -113,7 +122,7 @@ pub fn plan(statement: &ast::Statement, params: usize, ctx: BindContext<'_>) -> 
     };
     let target = Box::new(target);
     let uses = target.uses.clone();
-    // A plan tells of the tables behind a view: they must be the account's own to see.
+    // A plan reveals a view's underlying tables, so the session's account needs SELECT on them.
     let access = ctx.statement.environment.access();
     let hidden = |used: &TableUse| !access.has_some(Privileges::SELECT, &used.db, &used.table.name);
     if uses.iter().any(|used| used.definer.is_some() && hidden(used)) {
@@ -146,7 +155,11 @@ pub fn plan(statement: &ast::Statement, params: usize, ctx: BindContext<'_>) -> 
     })
 }
 
-/// Binds a query or a statement that changes rows.
+/// Binds a query or a DML statement.
+///
+/// # Errors
+///
+/// Fails if a name cannot be resolved, a privilege is missing, or the statement is semantically invalid.
 pub fn bind(statement: &ast::Statement, params: usize, ctx: BindContext<'_>) -> Result<Bound> {
     let mut binder = Binder::new(ctx, params);
     binder.changes_rows = matches!(
@@ -175,7 +188,7 @@ pub fn bind(statement: &ast::Statement, params: usize, ctx: BindContext<'_>) -> 
         ast::Statement::Update(update) => LogicalStatement::Update(binder.bind_update(update)?),
         ast::Statement::Delete(delete) => LogicalStatement::Delete(binder.bind_delete(delete)?),
         ast::Statement::Do(exprs) => LogicalStatement::Query(binder.bind_do(exprs)?),
-        other => return Err(Error::internal(format!("no plan for {other:?}"))),
+        other => return Err(Error::internal(format!("cannot plan statement {other:?}"))),
     };
     let params = ctx.param_types.to_vec();
     let param_embedded = ctx.statement.eval.param_embedded.load(std::sync::atomic::Ordering::Relaxed);
@@ -194,7 +207,11 @@ pub fn bind(statement: &ast::Statement, params: usize, ctx: BindContext<'_>) -> 
     Ok(bound)
 }
 
-/// Binds an expression that sees no column: the value of SET, of a DEFAULT, of a LIMIT.
+/// Binds an expression that cannot reference columns, such as the value of SET, DEFAULT or LIMIT.
+///
+/// # Errors
+///
+/// Fails if the expression is invalid, references a column or contains a subquery.
 pub fn bind_constant(expr: &ast::Expr, ctx: BindContext<'_>) -> Result<Expr> {
     let mut binder = Binder::new(ctx, 0);
     let chain = Rc::new(ScopeChain::default());
@@ -206,7 +223,12 @@ pub fn bind_constant(expr: &ast::Expr, ctx: BindContext<'_>) -> Result<Expr> {
     Ok(bound)
 }
 
-/// Binds an expression over the columns of one table: `Expr::Column(offset)`. For generated columns and checks.
+/// Binds an expression over the columns of one table, referenced as `Expr::Column(offset)`. Used for
+/// generated columns and CHECK constraints.
+///
+/// # Errors
+///
+/// Fails if the expression is invalid or references an unknown column.
 pub fn bind_over_table(
     expr: &ast::Expr,
     db: &str,
@@ -227,61 +249,62 @@ pub(crate) struct Binder<'a> {
     next_id: ColumnId,
     next_slot: usize,
     subqueries: Vec<LogicalSubquery>,
-    /// The common table expressions that names can mean here.
+    /// The common table expressions in scope.
     ctes: Vec<Rc<query::CteScope>>,
-    /// Those that were read so far.
+    /// The common table expressions referenced so far.
     bound_ctes: Vec<LogicalCte>,
-    /// Recursive ones so far.
+    /// Number of recursive common table expressions bound so far.
     recursions: usize,
     /// Keys of the tables in the statement, for functional dependencies.
     keys: Vec<aggregate::TableKeys>,
     /// Columns that window functions compute.
     windowed: HashSet<ColumnId>,
     cacheable: bool,
-    /// The block being bound assigns user variables: reading one gives its value as of that row.
+    /// Whether the block being bound assigns user variables. If so, they are read per row.
     assigning: bool,
-    /// Types of the variables assigned so far, by name in lower case.
+    /// Types of the user variables assigned so far, by lower-case name.
     assigned: HashMap<String, FieldType>,
-    /// Variables that LOAD DATA reads fields into, by name in lower case.
+    /// User variables that receive LOAD DATA fields, by lower-case name.
     fields: HashMap<String, OutputColumn>,
-    /// Where the expressions are a table's own: its columns by offset. No schema may have that table yet.
+    /// The table's columns by offset, when binding expressions from a table definition. The table may not be
+    /// in the schema yet.
     own_columns: &'a [ColumnInfo],
-    /// What the tables of the FROM clause being bound are read for.
+    /// The purpose for which the tables of the current FROM clause are read.
     purpose: Purpose,
-    /// One of these the account must be allowed on tables whose rows may be changed.
+    /// The account needs at least one of these privileges on each table that the statement may modify.
     asked: &'static [Privileges],
-    /// The statement changes rows: whatever it reads is current.
+    /// Whether this is a DML statement, in which all reads are current reads.
     changes_rows: bool,
     depth: usize,
-    /// The views being bound, from the outermost.
+    /// The views being bound, outermost first.
     views: Vec<TableId>,
-    /// A view that is being made again: no name means it.
+    /// A view that is being redefined; names do not resolve to it.
     absent: Option<TableId>,
     /// The collation of literals in a view's query.
     literals: Option<Collation>,
-    /// Where somebody wants to know what the names mean.
+    /// Records name resolution results, if the caller requested them.
     meanings: Option<ast::Meanings>,
-    /// What the statement changes through views.
+    /// State for modifying rows through views.
     changes: view::Changes,
-    /// In whose name the view being bound reads.
+    /// The definer whose privileges apply to the view being bound.
     definer: Option<Definer>,
-    /// What it finds is not for the session's account: nobody's privileges are asked.
+    /// Skips privilege checks; set when the result is for internal use.
     trusted: bool,
-    /// What is done with views, and the columns that they show.
+    /// The accesses to views, each with the ids of the view's columns.
     view_uses: Vec<(TableUse, Vec<ColumnId>)>,
 }
 
-/// What the rows of a table are read for.
+/// The purpose for which a table's rows are read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Purpose {
     Read,
-    /// To be locked: with their keys.
+    /// The rows will be locked, so the scan includes their keys.
     Lock,
-    /// To be changed: whole, with their keys.
+    /// The rows will be modified, so the scan includes all columns and their keys.
     Change,
 }
 
-/// How deep queries may nest.
+/// Maximum nesting depth of queries.
 const QUERY_DEPTH_MAX: usize = 61;
 
 impl<'a> Binder<'a> {
@@ -316,7 +339,8 @@ impl<'a> Binder<'a> {
         }
     }
 
-    /// What may be done where the binder is: by the session's account, or by whoever made the view being bound.
+    /// Returns the privileges in effect: those of the session's account, or of the definer of the view being
+    /// bound.
     fn access(&self) -> Arc<Access> {
         match &self.definer {
             _ if self.trusted => Arc::new(Access::everything()),
@@ -342,26 +366,27 @@ impl<'a> Binder<'a> {
         slot
     }
 
-    /// A computed output column.
+    /// Creates a computed output column with a new id.
     fn output(&mut self, name: &str, ty: FieldType) -> OutputColumn {
         OutputColumn::computed(self.new_id(), name, ty)
     }
 }
 
-/// What the names of one clause mean while its expressions are bound, and what binding them asks of the query block.
+/// The name scope of one clause while its expressions are bound. Also collects their aggregates and
+/// subqueries for the query block.
 pub(crate) struct ExprScope<'s> {
     chain: &'s Rc<ScopeChain>,
     clause: Clause,
-    /// Aggregate calls met; `None` where they are an error.
+    /// The aggregate calls found so far; `None` where aggregates are not allowed.
     aggregates: Option<&'s mut aggregate::Aggregates>,
     in_aggregate: bool,
-    /// Among the arguments of a window function.
+    /// Whether the arguments of a window function are being bound.
     in_window: bool,
     /// The select list, for names in HAVING and ORDER BY.
     items: &'s [select::Item],
-    /// Subqueries that need the clause's row.
+    /// Subqueries that depend on the clause's current row.
     applies: Vec<subquery::PendingApply>,
-    /// The expressions are evaluated for one row.
+    /// Whether the expressions are evaluated for only one row.
     once: bool,
     /// In ON DUPLICATE KEY UPDATE: the id of the new row's first column, for `VALUES(c)`.
     values_row: Option<ColumnId>,
@@ -392,18 +417,18 @@ impl<'s> ExprScope<'s> {
         self
     }
 
-    /// For places where a subquery depending on the row has nowhere to run.
+    /// Fails if the clause has a correlated subquery. For clauses that cannot evaluate one.
     fn reject_applies(self, place: &str) -> Result<()> {
         if self.applies.is_empty() { Ok(()) } else { Err(Error::not_supported(place)) }
     }
 }
 
-/// A reference to a column.
+/// Returns an expression that references `column`.
 fn column_expr(column: &OutputColumn) -> Expr {
     Expr::column(column.id, &column.name, column.ty.clone())
 }
 
-/// Puts a filter on a plan, unless there is nothing to filter by.
+/// Adds a filter on top of `plan`, unless `predicates` is empty.
 fn filtered(plan: LogicalPlan, predicates: Vec<Expr>) -> LogicalPlan {
     if predicates.is_empty() { plan } else { LogicalPlan::Filter { input: Box::new(plan), predicates } }
 }

@@ -1,4 +1,4 @@
-//! The partitioning functions of tables, bound over their rows.
+//! Binding of a table's partitioning functions over its rows.
 
 use std::sync::Arc;
 
@@ -8,7 +8,12 @@ use rutile_catalog::model::partition::router::{Division, PartitionKey, Router};
 use rutile_catalog::model::partition::{PartitionBy, PartitionFunction, PartitionValues, Partitioning};
 use rutile_error::{Error, Result};
 
-/// Where the rows of a table belong; `None` if it has no partitions. Made once for each version of a table.
+/// Returns the router that maps a table's rows to partitions, or `None` if the table is not partitioned. The
+/// router is cached per table version.
+///
+/// # Errors
+///
+/// Fails if the partitioning function or the partition bounds are invalid.
 pub fn bind_router(table: &TableInfo, ctx: BindContext<'_>) -> Result<Option<Arc<Router>>> {
     let Some(partitioning) = &table.partitioning else { return Ok(None) };
     if let Some(router) = partitioning.router.get() {
@@ -30,7 +35,12 @@ fn router(table: &TableInfo, partitioning: &Partitioning, ctx: BindContext<'_>) 
     Ok(Router::new(table, top, sub, each))
 }
 
-/// What a function looks at.
+/// Binds the expression or columns that a partitioning function is applied to.
+///
+/// # Errors
+///
+/// Fails if the expression does not bind, or with `PartitionFieldMissing` if a column is unknown or there is
+/// no usable key.
 pub fn partition_key(
     table: &TableInfo,
     function: &PartitionFunction,

@@ -1,4 +1,4 @@
-//! What names mean at one place of a query: the columns of its FROM clause, and around it those of the outer queries.
+//! Name scopes: the columns of a query's FROM clause, chained to those of the enclosing queries.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -11,7 +11,7 @@ use crate::plan::schema::ColumnId;
 use rutile_error::{Error, Result};
 use rutile_parser::ast::ColumnName;
 
-/// Where in a statement a name stands; MySQL's errors say it.
+/// The clause in which a name occurs, as reported in MySQL's error messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Clause {
     FieldList,
@@ -24,12 +24,12 @@ pub enum Clause {
     WindowOrder,
     /// The document of JSON_TABLE.
     TableFunction,
-    /// LIMIT, DEFAULT expressions, SET of a variable: no columns at all.
+    /// LIMIT, DEFAULT expressions and SET of a variable, where no columns are in scope.
     Values,
 }
 
 impl Clause {
-    /// As in `Unknown column 'x' in 'where clause'`.
+    /// Returns the clause name used in messages such as `Unknown column 'x' in 'where clause'`.
     pub fn name(self) -> &'static str {
         match self {
             Clause::FieldList | Clause::Values => "field list",
@@ -49,11 +49,11 @@ impl Clause {
 #[derive(Debug, Clone)]
 pub struct ScopeColumn {
     pub column: OutputColumn,
-    /// `*` and `t.*` include it (an invisible column is named only).
+    /// Whether `*` and `t.*` include the column. An invisible column must be named explicitly.
     pub visible: bool,
-    /// `*` skips it: USING or NATURAL has merged it with its namesake of the other side.
+    /// Whether `*` skips the column because USING or NATURAL coalesced it with the other side's column.
     pub merged_away: bool,
-    /// Its place in its own table, which is its place in `t.*`.
+    /// Position in its table, and therefore in `t.*`.
     pub place: usize,
 }
 
@@ -70,14 +70,19 @@ pub struct Scope {
 pub struct ScopeChain {
     pub scope: Rc<Scope>,
     pub outer: Option<Rc<ScopeChain>>,
-    /// Aggregates of this query that stand in its subqueries; `None` where it may have none.
+    /// Aggregates that belong to this query but occur in its subqueries; `None` where aggregates are not
+    /// allowed.
     pub aggregates: RefCell<Option<Vec<AggregateCall>>>,
-    /// The select list, for subqueries behind it: names, and what is bound of them.
+    /// The select list as subqueries see it: each title, with its expression once that is bound.
     pub items: RefCell<Vec<(String, Option<Expr>)>>,
 }
 
 impl Scope {
     /// Adds a table's columns.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `NonUniqTable` if the alias is already in scope.
     pub fn add_table(
         &mut self,
         db: &str,
@@ -96,6 +101,10 @@ impl Scope {
     }
 
     /// The scope of a join: the left columns, then the right ones.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `NonUniqTable` if both sides have the same alias.
     pub fn concat(mut self, right: Scope) -> Result<Scope> {
         for (db, alias) in &right.tables {
             self.check_unique(db, alias)?;
@@ -110,7 +119,11 @@ impl Scope {
         if taken { Err(Error::NonUniqTable { table: alias.to_owned() }) } else { Ok(()) }
     }
 
-    /// The column a name stands for here; `None` when there is none.
+    /// Looks up a column in this scope only.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `AmbiguousColumn` if several columns match.
     pub fn find(&self, name: &ColumnName, clause: Clause) -> Result<Option<&OutputColumn>> {
         let mut found: Option<&ScopeColumn> = None;
         for candidate in &self.columns {
@@ -128,7 +141,7 @@ impl Scope {
         Ok(found.map(|candidate| &candidate.column))
     }
 
-    /// Whether a table with this name is here, as `t` or `db.t`.
+    /// Returns whether a table with this name, `t` or `db.t`, is in scope.
     pub fn has_table(&self, schema: Option<&str>, table: &str) -> bool {
         self.tables
             .iter()
@@ -141,8 +154,10 @@ impl ScopeChain {
         ScopeChain { scope: Rc::new(scope), outer, aggregates: RefCell::default(), items: RefCell::default() }
     }
 
-    /// The outer query whose rows an aggregate of these columns is about: the innermost that has one of them, or the next within
-    /// it where an aggregate may stand. `None` is this query itself. One of no column belongs here if it may (`is_free`).
+    /// Returns the outer query in which an aggregate of `columns` is evaluated, or `None` for this query.
+    /// That is the innermost query that provides one of the columns or, if it does not allow aggregates, the
+    /// nearest query inside it that does. An aggregate without columns belongs to this query if
+    /// `allowed_here`.
     pub fn home_of(&self, columns: &[ColumnId], is_free: bool) -> Option<&ScopeChain> {
         let has = |level: &ScopeChain| level.scope.columns.iter().any(|c| columns.contains(&c.column.id));
         if has(self) || (columns.is_empty() && is_free) {
@@ -161,7 +176,11 @@ impl ScopeChain {
         None
     }
 
-    /// What a name of an outer query's select list stands for.
+    /// Looks up `name` in the select lists of the outer queries.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `ForwardReference` if the item is not bound yet.
     pub fn outer_item(&self, name: &str) -> Result<Option<Expr>> {
         let mut chain = self.outer.as_deref();
         while let Some(level) = chain {
@@ -175,13 +194,13 @@ impl ScopeChain {
         Ok(None)
     }
 
-    /// Whether a column comes from the tables of this query or of one around it.
+    /// Returns whether a column comes from the tables of this query or an enclosing one.
     pub fn has_column(&self, id: ColumnId) -> bool {
         self.scope.columns.iter().any(|c| c.column.id == id)
             || self.outer.as_ref().is_some_and(|outer| outer.has_column(id))
     }
 
-    /// Whether an outer query may have aggregates here.
+    /// Returns whether an enclosing query allows aggregates at this point.
     pub fn is_within_groups(&self) -> bool {
         let mut chain = self.outer.as_deref();
         while let Some(level) = chain {
@@ -193,7 +212,11 @@ impl ScopeChain {
         false
     }
 
-    /// Looks a name up here, then outwards.
+    /// Resolves a column name in this scope, then in the enclosing ones.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `BadField` if no column matches, or `AmbiguousColumn` if several do.
     pub fn resolve(&self, name: &ColumnName, clause: Clause) -> Result<&OutputColumn> {
         let mut chain = Some(self);
         while let Some(level) = chain {
@@ -213,7 +236,7 @@ fn matches(candidate: &ScopeColumn, name: &ColumnName) -> bool {
         && name.schema.as_ref().is_none_or(|schema| same(&column.db, schema))
 }
 
-/// Whether two names are the same without regard to case.
+/// Compares two names case-insensitively.
 pub fn same(a: &str, b: &str) -> bool {
     a.eq_ignore_ascii_case(b) || ((!a.is_ascii() || !b.is_ascii()) && a.to_lowercase() == b.to_lowercase())
 }

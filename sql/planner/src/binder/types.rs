@@ -1,4 +1,4 @@
-//! Types of casts, unions and aggregates.
+//! Result types of casts, unions and aggregates.
 
 use rutile_expr::func::coercion;
 use rutile_expr::types::field_type::{Family, LENGTH_UNSPECIFIED};
@@ -11,12 +11,12 @@ use rutile_error::{Error, Result};
 use rutile_parser::ast::{DataType, TypeName};
 
 impl Binder<'_> {
-    /// The type both sides of a UNION, or all rows of VALUES, are brought to.
+    /// Returns the common type of both sides of a UNION, or of all rows of VALUES.
     pub(super) fn unify(&self, values: &[&Expr]) -> Result<FieldType> {
         Ok(coercion::common_type(&self.ctx.statement.eval, values, "UNION")?)
     }
 
-    /// A value brought to a type, unless it has it already.
+    /// Casts `expr` to `ty`, unless it already has that representation.
     pub(super) fn cast(&self, expr: Expr, ty: &FieldType) -> Result<Expr> {
         if same_representation(expr.field_type(), ty) {
             return Ok(expr);
@@ -29,7 +29,7 @@ impl Binder<'_> {
         Ok(agg::resolve(&self.ctx.statement.eval, call)?.field_type)
     }
 
-    /// An aggregate without DISTINCT or an order.
+    /// Builds an aggregate call without DISTINCT or ORDER BY.
     pub(super) fn simple_aggregate(&mut self, name: &str, args: Vec<Expr>) -> Result<AggregateCall> {
         let call =
             agg::AggregateCall { name: name.to_owned(), args: args.clone(), ..agg::AggregateCall::default() };
@@ -69,7 +69,7 @@ impl Binder<'_> {
             TypeName::Char | TypeName::VarChar => self.cast_char(ty)?,
             TypeName::Binary | TypeName::VarBinary => {
                 let length = cast_length(ty)?;
-                // With a length, shorter values are filled up with zero bytes.
+                // With a length, shorter values are padded with zero bytes.
                 let tp = if ty.length.is_some() { MysqlType::Char } else { MysqlType::Varchar };
                 FieldType { tp, ..FieldType::varchar(length, Collation::Binary) }
             }
@@ -98,13 +98,14 @@ fn cast_length(ty: &DataType) -> Result<u32> {
     let max = u64::from(u32::MAX);
     match ty.length {
         Some(length) if length > max => Err(Error::TooBigDisplayWidth { column: "cast as char".into(), max }),
-        // The greatest stands for no length; a value of either does not fit `max_allowed_packet`.
+        // The maximum value means "unspecified", so clamp below it. Both lengths exceed `max_allowed_packet`
+        // anyway.
         Some(length) => Ok((length as u32).min(LENGTH_UNSPECIFIED - 1)),
         None => Ok(LENGTH_UNSPECIFIED),
     }
 }
 
-/// Whether values of both types are kept and read alike, so that no cast is needed.
+/// Returns whether both types have the same representation, so that no cast is needed.
 pub(super) fn same_representation(a: &FieldType, b: &FieldType) -> bool {
     let detail = match a.family() {
         Family::Decimal => a.flen == b.flen && a.decimals == b.decimals,

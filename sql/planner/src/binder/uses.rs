@@ -1,4 +1,4 @@
-//! What a bound statement does with which tables and columns.
+//! Collects the tables and columns that a bound statement reads and writes.
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use crate::plan::schema::ColumnId;
 use crate::plan::{Definer, TableAction, TableUse};
 use rutile_catalog::model::TableInfo;
 
-/// The uses of a statement: what it changes, then what it reads.
+/// Returns the table accesses of a statement: writes first, then reads.
 pub(super) fn of(bound: &Bound, views: Vec<(TableUse, Vec<ColumnId>)>) -> Vec<TableUse> {
     let mut found = Uses { views, ..Uses::default() };
     match &bound.statement {
@@ -44,7 +44,7 @@ struct Uses<'p> {
     scans: Vec<&'p Scan>,
     /// Columns that some expression reads.
     read: HashSet<ColumnId>,
-    /// What is done with views, and the columns that they show.
+    /// The accesses to views, each with the ids of the view's columns.
     views: Vec<(TableUse, Vec<ColumnId>)>,
 }
 
@@ -57,7 +57,8 @@ impl<'p> Uses<'p> {
         children(plan).into_iter().for_each(|child| self.read(child));
     }
 
-    /// What finds the rows to change: that it hands them over whole is no use of their columns.
+    /// Visits the reader of UPDATE or DELETE. Its top projection passes complete rows along, which does not
+    /// count as reading their columns.
     fn read_source(&mut self, reader: &'p LogicalPlan) {
         match reader {
             LogicalPlan::Project { input, .. } => self.read(input),

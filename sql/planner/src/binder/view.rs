@@ -1,7 +1,8 @@
-//! Views: their queries in the place of a table.
+//! Binding of views: expands a view's query in place of a table.
 //!
-//! A view that is only read is bound as a derived table, which the optimizer's rules see through. One whose rows are locked or changed is
-//! merged: its tables stand in the FROM clause themselves, below its condition, and its columns are theirs.
+//! A view that is only read is bound as a derived table, which the optimizer's rules can rewrite through. A
+//! view whose rows are locked or modified is merged: its base tables appear directly in the FROM clause,
+//! under its condition, and its columns are their columns.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -22,14 +23,19 @@ use rutile_catalog::privilege::AccountName;
 use rutile_error::{Error, Result};
 use rutile_parser::ast;
 
-/// A view's query, resolved.
+/// A view's query after name resolution.
 pub struct ViewQuery {
-    /// What its columns are: names as the query gives them.
+    /// The output columns, named as in the query.
     pub columns: Vec<OutputColumn>,
     pub meanings: ast::Meanings,
 }
 
-/// Resolves the query of a view that is being made; `own` is the view it replaces, which it must not read.
+/// Resolves the query of a view that is being created. `replaced` is the view it replaces, which the query
+/// must not reference.
+///
+/// # Errors
+///
+/// Fails if the query does not bind, for example because a table, column or privilege is missing.
 pub fn resolve_view(query: &ast::Query, own: Option<TableId>, ctx: BindContext<'_>) -> Result<ViewQuery> {
     let mut binder = Binder::new(ctx, 0);
     binder.meanings = Some(ast::Meanings::default());
@@ -41,7 +47,11 @@ pub fn resolve_view(query: &ast::Query, own: Option<TableId>, ctx: BindContext<'
     })
 }
 
-/// The columns that a view's query has now.
+/// Returns the current output columns of a view's query.
+///
+/// # Errors
+///
+/// Fails with `ViewInvalid` if the query no longer binds, or `ViewRecursion` if the view references itself.
 pub fn view_columns(db: &str, table: &Arc<TableInfo>, ctx: BindContext<'_>) -> Result<Vec<OutputColumn>> {
     let Some(view) = &table.view else { return Ok(Vec::new()) };
     let mut binder = Binder::new(ctx, 0);
@@ -50,12 +60,13 @@ pub fn view_columns(db: &str, table: &Arc<TableInfo>, ctx: BindContext<'_>) -> R
     Ok(from.plan.schema().columns.clone())
 }
 
-/// Whether a query can be a part of the statement that reads it: it neither groups nor counts rows.
+/// Returns whether a query can be merged into the statement that references it: it has no grouping, DISTINCT,
+/// LIMIT or window functions.
 pub fn is_mergeable(query: &ast::Query) -> bool {
     matches!(&query.body, ast::SetExpr::Select(select) if is_row_by_row(query, select))
 }
 
-/// Whether each row of a query is made of one row of each of its tables.
+/// Returns whether each output row corresponds to exactly one row of each of the query's tables.
 pub fn shows_rows(query: &ast::Query) -> bool {
     match &query.body {
         ast::SetExpr::Select(select) => {
@@ -65,46 +76,47 @@ pub fn shows_rows(query: &ast::Query) -> bool {
     }
 }
 
-/// The parsed query of a view.
+/// Parses a view's stored query.
 fn query_of(view: &ViewInfo) -> Result<ast::Query> {
     let parsed = rutile_parser::parse_one(view.query.as_bytes(), rutile_parser::ParseOptions::default())?;
     match parsed.statement {
         ast::Statement::Query(query) => Ok(*query),
-        _ => Err(Error::internal("a view's text is no query")),
+        _ => Err(Error::internal("stored view definition is not a query")),
     }
 }
 
-/// What a statement changes through views.
+/// State for a statement that modifies rows through views.
 #[derive(Default)]
 pub(super) struct Changes {
     /// Row keys of the tables in the FROM clause being bound.
     pub keys: Vec<ColumnId>,
     pub views: Vec<ChangedView>,
-    /// Columns of views that are no table's.
+    /// View columns that are computed rather than base table columns.
     computed: Vec<ColumnId>,
-    /// Where the view being bound has its rows from.
+    /// The WHERE and ON conditions of the view being bound.
     pub conditions: Vec<Condition>,
-    /// The conditions that changed rows must meet.
+    /// The conditions that modified rows must satisfy.
     checks: Vec<Condition>,
-    /// A view above says WITH CASCADED CHECK OPTION.
+    /// Whether an enclosing view has WITH CASCADED CHECK OPTION.
     cascades: bool,
 }
 
-/// A view among the tables of a statement that changes rows.
+/// A view among the tables of a DML statement.
 pub(super) struct ChangedView {
     /// `db.view`
     pub name: String,
     db: String,
     table: Arc<TableInfo>,
     alias: String,
-    /// Row keys of the tables behind it.
+    /// Row key columns of the view's base tables.
     keys: Vec<ColumnId>,
-    /// It has its rows from more than one table.
+    /// Whether the view joins several tables.
     joins: bool,
     pub checks: Vec<Condition>,
 }
 
-/// What was set aside while a view's query is bound: it sees nothing of the statement around it.
+/// Binder state that is saved while a view's query is bound, as the query must not see the enclosing
+/// statement.
 struct Outside {
     ctes: Vec<Rc<super::query::CteScope>>,
     assigning: bool,
@@ -114,7 +126,7 @@ struct Outside {
     definer: Option<Definer>,
 }
 
-/// The rows of a view, and its columns.
+/// The plan and columns of a bound view.
 struct Bound {
     plan: LogicalPlan,
     columns: Vec<OutputColumn>,
@@ -122,7 +134,7 @@ struct Bound {
 }
 
 impl Binder<'_> {
-    /// A view in FROM.
+    /// Binds a view reference in FROM.
     pub(super) fn bind_view(
         &mut self,
         db: &str,
@@ -181,7 +193,7 @@ impl Binder<'_> {
         Ok(From { plan, scope })
     }
 
-    /// A view whose rows are locked or changed.
+    /// Binds a view whose rows are locked or modified.
     fn bind_rows(
         &mut self,
         query: &ast::Query,
@@ -210,7 +222,7 @@ impl Binder<'_> {
         }
         let keys = self.changes.keys[first_key..].to_vec();
         if purpose == Purpose::Lock {
-            // `FOR UPDATE OF` names the view, not what is behind it.
+            // `FOR UPDATE OF` refers to the view, not to its base tables.
             let rename = &mut |scan: &mut Scan, _| alias.clone_into(&mut scan.alias);
             super::query::locking::for_each_scan(&mut bound.plan, &keys, rename);
         }
@@ -231,7 +243,7 @@ impl Binder<'_> {
         TableUse { action, db, table, columns: Vec::new(), definer }
     }
 
-    /// Notes the views through which these scans' rows are changed.
+    /// Records the views through which the rows of the target scans are modified.
     pub(super) fn note_changed(&mut self, action: TableAction, scans: &[Scan], targets: &[usize]) {
         for view in &self.changes.views {
             if targets.iter().any(|target| view.is_made_of(&scans[*target])) {
@@ -240,7 +252,8 @@ impl Binder<'_> {
         }
     }
 
-    /// What is missing in a view's query is the view's fault, unless that is being made without itself.
+    /// Converts a resolution error in a view's query to `ViewInvalid`. A missing table is reported unchanged
+    /// while a view is being redefined.
     fn invalid(&self, error: Error, db: &str, table: &TableInfo) -> Error {
         match error {
             Error::NoSuchTable { .. } if self.absent.is_some() => error,
@@ -259,7 +272,8 @@ impl Binder<'_> {
         }
     }
 
-    /// The tables of a view's query with its condition on them, and its columns: those of the tables, and what is computed.
+    /// Merges a view: binds its tables and condition, and returns its columns, which are base table columns
+    /// or computed ones.
     fn bind_merged(&mut self, query: &ast::Query) -> Result<Bound> {
         let ast::SetExpr::Select(select) = &query.body else { return self.bind_apart(query) };
         if !shows_rows(query) {
@@ -276,7 +290,7 @@ impl Binder<'_> {
         let mut computed = Vec::new();
         for item in &select.items {
             let ast::SelectItem::Expr { expr, title, .. } = item else {
-                return Err(Error::internal("a view's text has a *"));
+                return Err(Error::internal("stored view definition contains an unexpanded *"));
             };
             let bound = self.bind_expr(expr, &mut names)?;
             columns.push(match (&bound, expr) {
@@ -305,7 +319,7 @@ impl Binder<'_> {
         Ok(Bound { plan, columns, joins })
     }
 
-    /// A query whose rows are none of its tables'.
+    /// Binds a view's query as a derived table, whose rows cannot be locked or modified.
     fn bind_apart(&mut self, query: &ast::Query) -> Result<Bound> {
         self.purpose = Purpose::Read;
         let plan = self.bind_query(query, None)?;
@@ -313,7 +327,7 @@ impl Binder<'_> {
         Ok(Bound { plan, columns, joins: false })
     }
 
-    /// Why a column cannot be assigned to that is no table's.
+    /// Returns the error for an assignment to a column that is not a base table column.
     pub(super) fn not_updatable(&self, column: &OutputColumn) -> Error {
         match self.changes.computed.contains(&column.id) {
             true => Error::ColumnNotUpdatable { column: column.name.clone() },
@@ -321,7 +335,7 @@ impl Binder<'_> {
         }
     }
 
-    /// The scan whose rows `DELETE` takes by this name; none if there is no such table.
+    /// Returns the index of the scan that a DELETE target names, or `None` if there is no such table.
     pub(super) fn deleted(&self, scans: &[Scan], name: &ast::ObjectName) -> Result<Option<usize>> {
         let is_db = |db: &str| name.schema.as_ref().is_none_or(|schema| same(schema, db));
         let views = &self.changes.views;
@@ -341,7 +355,8 @@ impl Binder<'_> {
         found.map(Some).ok_or(Error::NonUpdatableTable { table, statement: "DELETE" })
     }
 
-    /// What an INSERT into a view of these columns writes to; nothing listed: all columns.
+    /// Resolves the base table of an INSERT into a view. `listed` is the column list; `None` means all
+    /// columns.
     pub(super) fn bind_insert_view(
         &mut self,
         name: &ast::ObjectName,
@@ -361,7 +376,7 @@ impl Binder<'_> {
             scans.push(scan.clone())
         });
         count_sources(&plan, &mut tables);
-        let view = self.changes.views.pop().ok_or_else(|| Error::internal("a view is no view"))?;
+        let view = self.changes.views.pop().ok_or_else(|| Error::internal("insert target was not bound as a view"))?;
         if view.joins && statement == "LOAD" {
             return Err(Error::NonUpdatableTable { table: name.name.clone(), statement });
         }
@@ -417,12 +432,13 @@ impl Binder<'_> {
 }
 
 impl ChangedView {
+    /// Returns whether `scan` reads one of the view's base tables.
     pub fn is_made_of(&self, scan: &Scan) -> bool {
         scan.schema.ids().any(|id| self.keys.contains(&id))
     }
 }
 
-/// The tables and queries that a FROM clause joins.
+/// Counts the tables and derived tables that a FROM clause joins.
 fn count_sources(plan: &LogicalPlan, found: &mut usize) {
     match plan {
         LogicalPlan::Filter { input, .. } | LogicalPlan::Project { input, .. } => count_sources(input, found),

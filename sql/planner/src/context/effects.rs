@@ -1,4 +1,4 @@
-//! What a statement has done, as its client and the statistics are told.
+//! Statement effects: the counters reported to the client and to the statistics subsystem.
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
@@ -7,61 +7,62 @@ use parking_lot::Mutex;
 use rutile_catalog::model::TableId;
 use rutile_catalog::statistics::Change;
 
-/// What a statement did, for its OK packet and for `ROW_COUNT()`, `LAST_INSERT_ID()`, `FOUND_ROWS()`.
+/// The effects of a statement, for its OK packet and for `ROW_COUNT()`, `LAST_INSERT_ID()` and
+/// `FOUND_ROWS()`.
 #[derive(Debug, Default)]
 pub struct Effects {
     affected_rows: AtomicU64,
     found_rows: AtomicI64,
-    /// The first generated AUTO_INCREMENT value: `LAST_INSERT_ID()` from now on. 0 is none.
+    /// First generated AUTO_INCREMENT value, which becomes `LAST_INSERT_ID()`. 0 means none.
     generated_id: AtomicU64,
-    /// The last value stored in an AUTO_INCREMENT column, given or generated: the OK packet's, if nothing was generated.
+    /// Last value stored in an AUTO_INCREMENT column. The OK packet reports it if no value was generated.
     stored_id: AtomicU64,
     info: Mutex<String>,
     changes: Mutex<Vec<Change>>,
 }
 
 impl Effects {
-    /// Counts rows that were inserted, changed or deleted, as MySQL counts them.
+    /// Adds to the number of affected rows, following MySQL's counting rules.
     pub fn add_affected(&self, rows: u64) {
         self.affected_rows.fetch_add(rows, Ordering::Relaxed);
     }
 
-    /// Rows that were counted are not there after all.
+    /// Subtracts rows that were counted but not written.
     pub fn take_affected(&self, rows: u64) {
         self.affected_rows.fetch_sub(rows, Ordering::Relaxed);
     }
 
-    /// Rows counted so far.
+    /// Returns the number of affected rows so far.
     pub fn affected_rows(&self) -> u64 {
         self.affected_rows.load(Ordering::Relaxed)
     }
 
-    /// `SQL_CALC_FOUND_ROWS` counted so many rows.
+    /// Records the row count computed for `SQL_CALC_FOUND_ROWS`.
     pub fn set_found_rows(&self, rows: u64) {
         self.found_rows.store(rows as i64 + 1, Ordering::Relaxed);
     }
 
-    /// What [`Effects::set_found_rows`] said, if anything.
+    /// Returns the value recorded by [`Effects::set_found_rows`], if any.
     pub fn found_rows(&self) -> Option<u64> {
         (self.found_rows.load(Ordering::Relaxed) as u64).checked_sub(1)
     }
 
-    /// An AUTO_INCREMENT value was generated; only the first of a statement counts.
+    /// Records a generated AUTO_INCREMENT value. Only the statement's first value is retained.
     pub fn set_generated_id(&self, id: u64) {
         let _ = self.generated_id.compare_exchange(0, id, Ordering::Relaxed, Ordering::Relaxed);
     }
 
-    /// The first generated value; 0 is none.
+    /// Returns the first generated AUTO_INCREMENT value, or 0 if there is none.
     pub fn generated_id(&self) -> u64 {
         self.generated_id.load(Ordering::Relaxed)
     }
 
-    /// A value was given for the AUTO_INCREMENT column; the last one counts.
+    /// Records an explicit value for the AUTO_INCREMENT column. The last value is retained.
     pub fn set_stored_id(&self, id: u64) {
         self.stored_id.store(id, Ordering::Relaxed);
     }
 
-    /// What the OK packet carries as its insert id.
+    /// Returns the insert ID of the OK packet.
     pub fn insert_id(&self) -> u64 {
         match self.generated_id() {
             0 => self.stored_id.load(Ordering::Relaxed),
@@ -69,17 +70,17 @@ impl Effects {
         }
     }
 
-    /// The text of the OK packet: `Records: 3  Duplicates: 0  Warnings: 0`.
+    /// Sets the info string of the OK packet, such as `Records: 3  Duplicates: 0  Warnings: 0`.
     pub fn set_info(&self, info: String) {
         *self.info.lock() = info;
     }
 
-    /// The text of the OK packet.
+    /// Returns the info string of the OK packet.
     pub fn info(&self) -> String {
         self.info.lock().clone()
     }
 
-    /// A row of a table was inserted (1), deleted (-1) or changed (0).
+    /// Records that a row was inserted (`rows` is 1), deleted (-1) or updated (0).
     pub fn changed_row(&self, table: TableId, rows: i64) {
         let mut changes = self.changes.lock();
         match changes.iter_mut().find(|change| change.table == table) {
@@ -91,30 +92,30 @@ impl Effects {
         }
     }
 
-    /// A table has got so many rows at once.
+    /// Records that `rows` rows were bulk loaded into a table.
     pub fn filled(&self, table: TableId, rows: u64) {
         self.changes.lock().push(Change { table, rows: rows as i64, modified: rows });
     }
 
-    /// What was written to a table is not written after all.
+    /// Discards the recorded changes of a table whose writes were undone.
     pub fn forget_changes(&self, table: TableId) {
         self.changes.lock().retain(|change| change.table != table);
     }
 
-    /// What was done to tables that others know, once.
+    /// Drains the recorded changes, omitting temporary tables.
     pub fn take_changes(&self) -> Vec<Change> {
         let mut changes = std::mem::take(&mut *self.changes.lock());
         changes.retain(|change| !change.table.is_temporary());
         changes
     }
 
-    /// The last temporary table that was changed.
+    /// Returns the last temporary table that was modified.
     pub fn changed_temporary(&self) -> Option<TableId> {
         let changes = self.changes.lock();
         changes.iter().map(|change| change.table).rfind(|table| table.is_temporary())
     }
 
-    /// Forgets everything: the statement is run again after a conflict.
+    /// Clears all effects before the statement is retried after a conflict.
     pub fn reset(&self) {
         self.affected_rows.store(0, Ordering::Relaxed);
         self.found_rows.store(0, Ordering::Relaxed);

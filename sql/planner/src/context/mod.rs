@@ -1,8 +1,8 @@
-//! What one execution of a statement knows: the session made it, the binder and the executor read it.
+//! Statement context: the state of one statement execution, created by the session and read by the binder and
+//! the executor.
 //!
-//! A context lives for one execution. It is shared (`Arc`) with every operator of the plan, so everything that an operator
-//! changes sits behind an atomic or a lock: counters in [`Effects`], warnings in the [`EvalContext`], writes in the
-//! transaction.
+//! The context is shared (`Arc`) by all operators of the plan, so its mutable state uses atomics or locks:
+//! counters are in [`Effects`], warnings in the `EvalContext`, and writes in the transaction.
 
 mod effects;
 mod txn;
@@ -37,99 +37,102 @@ use rutile_error::{Error, Result};
 use rutile_monitor::slow_log::SlowLog;
 use rutile_monitor::statements::Statements;
 
-/// What one execution of a statement knows.
+/// The state of one statement execution.
 pub struct StatementContext {
     /// `CONNECTION_ID()`
     pub connection_id: u64,
-    /// The cluster.
+    /// Client for the key-value cluster.
     pub client: Client,
-    /// The schema of all sessions, for who changes it; plans made apart from a server have none.
+    /// The server-wide catalog, needed for schema changes. `None` when planning without a server.
     pub catalog: Option<Arc<Catalog>>,
-    /// Every name of the statement is resolved in this snapshot.
+    /// Schema snapshot in which all names of the statement are resolved.
     pub schema: Arc<InfoSchema>,
-    /// How often the schema may have changed without this server when the snapshot was taken: see `Catalog::hold_lease`.
+    /// Number of schema lease expirations on this server when the snapshot was taken. See
+    /// `Catalog::hold_lease`.
     pub lapses: u64,
-    /// The current database in the spelling of USE, if one is selected.
+    /// The current database as spelled in USE, if one is selected.
     pub database: Option<String>,
-    /// The statement as it was written.
+    /// Original SQL text of the statement.
     pub text: Bytes,
-    /// For expressions: sql_mode, time zone, clock, parameters, user variables, warnings.
+    /// Expression evaluation context: `sql_mode`, time zone, clock, parameters, user variables and warnings.
     pub eval: Arc<EvalContext>,
-    /// The transaction the statement runs in, and what it reads through.
+    /// The statement's transaction and read views.
     pub txn: StatementTxn,
-    /// The session's temporary tables; `schema` has them as well.
+    /// The session's temporary tables. They are also visible in `schema`.
     pub temporary: Arc<TemporaryTables>,
-    /// The session as a holder of LOCK TABLES.
+    /// Identifies the session as a LOCK TABLES holder.
     pub locks: Option<LockHolder>,
-    /// What is known of the tables' values.
+    /// Optimizer statistics.
     pub statistics: Arc<Statistics>,
-    /// Set while a plan is made by what was known earlier.
+    /// Older statistics that override `statistics` while a baseline plan is being built.
     pub earlier_statistics: Mutex<Option<Arc<Statistics>>>,
-    /// Variables, processes, accounts: what the server around the session knows.
+    /// Access to server state: variables, connections and accounts.
     pub environment: Arc<dyn Environment>,
-    /// What the statement may take and has taken: whatever grows with data is charged here first, and kept as a
-    /// [`rutile_expr::Reservation`] for as long as it is there.
+    /// Memory quota of the statement. Any allocation that grows with the data must be charged here first and
+    /// its `Reservation` held while the allocation lives.
     pub memory: Arc<Memory>,
-    /// What session variables ask of the executor.
+    /// Session variables that affect execution.
     pub settings: Settings,
-    /// What the OK packet will say.
+    /// Counters reported in the OK packet.
     pub effects: Effects,
-    /// Set by KILL, a time-out or a client that went away: stop with [`Error::QueryInterrupted`].
+    /// Cancelled by KILL, a timeout or a client disconnect. The statement must then stop with
+    /// `Error::QueryInterrupted`.
     pub cancel: CancellationToken,
-    /// How LOAD DATA LOCAL asks the client for a file.
+    /// Channel used by LOAD DATA LOCAL to request a file from the client.
     pub local_files: Option<LocalFiles>,
-    /// What the transaction has written, as far as charged to the statement.
+    /// Memory charged to the statement for the transaction's buffered writes.
     pub written: Mutex<Option<Reservation>>,
-    /// The tables of a statement outside transactions, held as long as it runs.
+    /// Metadata locks of an autocommit statement, held until it ends.
     pub used: OnceLock<TransactionSchema>,
-    /// Of the tables that it may change, as far as they have any.
+    /// Row rules of the tables that the statement may modify. Tables without rules are omitted.
     pub rules: OnceLock<Vec<(TableId, RowRules)>>,
 }
 
 impl StatementContext {
-    /// Whether plans are sent to the stores: those of another make do not know them.
+    /// Returns whether plans are pushed down to the coprocessor. This requires stores that support Rutile's
+    /// plans.
     pub fn computes_in_stores(&self) -> bool {
         self.settings.coprocessor && self.client.has(rutile_client::Feature::Plans)
     }
 
-    /// What plans are made by.
+    /// Returns the statistics that the optimizer uses for a table.
     pub fn statistics_of(&self, table: &TableInfo) -> Arc<TableStats> {
         let earlier = self.earlier_statistics.lock().clone();
         earlier.map_or_else(|| self.statistics.of(table), |earlier| earlier.of(table))
     }
 
-    /// What the rows of a table must be like; `None` if it asks nothing.
+    /// Returns the row rules of a table, or `None` if it has none.
     pub fn rules_of(&self, table: TableId) -> Option<&RowRules> {
         self.rules.get()?.iter().find(|(id, _)| *id == table).map(|(_, rules)| rules)
     }
 
-    /// The generated columns of a table: offset and value.
+    /// Returns the offset and expression of each generated column of a table.
     pub fn generated_of(&self, table: TableId) -> &[(usize, Expr)] {
         self.rules_of(table).map_or(&[], |rules| &rules.generated)
     }
 }
 
-/// Expressions that a table has for its rows, bound over a row (`Expr::Column(offset)`).
+/// Per-row expressions of a table, bound to its row layout (`Expr::Column(offset)`).
 #[derive(Debug, Default)]
 pub struct RowRules {
     /// Enforced CHECK constraints: name and condition.
     pub checks: Vec<(String, Expr)>,
-    /// Generated columns: offset and value, in the order in which they are computed.
+    /// Generated columns as (offset, expression), in evaluation order.
     pub generated: Vec<(usize, Expr)>,
-    /// Of a table with partitions.
+    /// Partition router, if the table is partitioned.
     pub router: Option<Arc<Router>>,
 }
 
-/// What of the session's variables has a part in a plan, so that a plan serves only under the same.
+/// Session variables that affect planning. A cached plan is reused only if they are equal.
 #[derive(Debug, Clone, PartialEq)]
 pub struct PlanSettings {
     /// `sql_mode`
     pub sql_mode: SqlMode,
     /// `collation_connection`: the collation of literals and parameters.
     pub collation: Collation,
-    /// `time_zone`: constants are computed when the plan is made.
+    /// `time_zone`, which affects constant folding.
     pub time_zone: TimeZone,
-    /// `div_precision_increment`: types depend on it.
+    /// `div_precision_increment`, which affects result types.
     pub div_precision_increment: u8,
     /// `default_week_format`
     pub default_week_format: u8,
@@ -156,14 +159,14 @@ impl Default for PlanSettings {
     }
 }
 
-/// What session variables ask of the executor.
+/// Session variables that affect execution.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Settings {
-    /// What plans depend on.
+    /// Variables that affect planning.
     pub plan: Arc<PlanSettings>,
     /// `innodb_lock_wait_timeout`
     pub lock_wait_timeout_ms: u64,
-    /// `lock_wait_timeout`: how long a change of a table waits for those who use it.
+    /// `lock_wait_timeout`: how long DDL waits for metadata locks.
     pub table_wait_timeout_ms: u64,
     /// `auto_increment_increment` and `auto_increment_offset`
     pub auto_increment: (u64, u64),
@@ -177,13 +180,14 @@ pub struct Settings {
     pub result_cache: bool,
     /// `rutile_scan_concurrency`
     pub scan_concurrency: usize,
-    /// `rutile_mem_quota_query`: memory one statement may take.
+    /// `rutile_mem_quota_query`: the memory quota of one statement.
     pub memory_quota_bytes: usize,
     /// `cte_max_recursion_depth`
     pub recursion_depth_max: u64,
-    /// The client counts rows found by UPDATE, not rows changed.
+    /// `CLIENT_FOUND_ROWS`: UPDATE reports matched rows instead of changed rows.
     pub found_rows: bool,
-    /// `secure_file_priv`: where LOAD DATA INFILE may read; `None` is nowhere, empty is anywhere.
+    /// `secure_file_priv`: the directory that LOAD DATA INFILE may read. `None` disables it; an empty string
+    /// allows any path.
     pub secure_file_priv: Option<String>,
     /// `local_infile`
     pub local_infile: bool,
@@ -210,7 +214,7 @@ impl Default for Settings {
     }
 }
 
-/// A scope of system variables.
+/// Scope of a system variable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum VariableScope {
     /// `@@global.x`
@@ -219,7 +223,7 @@ pub enum VariableScope {
     Session,
 }
 
-/// One line of SHOW PROCESSLIST.
+/// One row of SHOW PROCESSLIST.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Process {
     /// Connection id.
@@ -234,43 +238,52 @@ pub struct Process {
     pub command: &'static str,
     /// Seconds in this state.
     pub seconds: u64,
-    /// What the thread is doing.
+    /// The `State` column.
     pub state: Cow<'static, str>,
     /// The running statement.
     pub info: Option<String>,
-    /// The start timestamp of its transaction.
+    /// Start timestamp of the connection's transaction.
     pub transaction: Option<u64>,
 }
 
-/// What the server around a statement knows, for `@@x`, SHOW and information_schema.
+/// Server state visible to a statement, for `@@x`, SHOW and `information_schema`.
 pub trait Environment: Send + Sync {
-    /// The value of `@@[scope.]name` and its type. Without a scope: the session's value if it has one, else the global.
+    /// Returns the value and type of `@@[scope.]name`. Without a scope, returns the session value if there is
+    /// one, otherwise the global value.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the variable is unknown or does not exist in the requested scope.
     fn variable(&self, scope: Option<VariableScope>, name: &str) -> Result<(Datum, FieldType)>;
-    /// All variables of a scope, by name, as SHOW VARIABLES prints them.
+    /// Returns all variables of a scope, sorted by name and formatted as in SHOW VARIABLES.
     fn variables(&self, scope: VariableScope) -> Vec<(String, String)>;
-    /// All status counters, by name, as SHOW STATUS prints them.
+    /// Returns all status counters, sorted by name and formatted as in SHOW STATUS.
     fn status(&self, scope: VariableScope) -> Vec<(String, String)>;
-    /// The connections.
+    /// Returns the process list.
     fn processes(&self) -> Vec<Process>;
-    /// Text and plan of the last statement under `optimizer_trace`.
+    /// Returns the text and plan of the last statement run with `optimizer_trace` enabled.
     fn optimizer_trace(&self) -> Option<(String, String)>;
-    /// What the statement before this one remarked.
+    /// Returns the warnings of the previous statement.
     fn remarks(&self) -> Vec<Warning>;
-    /// Who runs the statement, and what they may do.
+    /// Returns the current account and its privileges.
     fn access(&self) -> Arc<Access>;
-    /// Roles that everybody has.
+    /// Returns the roles granted to every account (`mandatory_roles`).
     fn mandatory_roles(&self) -> Vec<AccountName>;
-    /// Whether the statement was interrupted because nobody waits for its answer any more.
+    /// Returns whether the statement was interrupted because the client disconnected.
     fn client_is_gone(&self) -> bool;
-    /// The statement that another connection runs, and its plan; an error if there is no such connection, or no plan.
+    /// Returns the text and plan of the statement running on another connection.
+    ///
+    /// # Errors
+    ///
+    /// Returns `NoSuchThread` if the connection does not exist. Also fails if it has no plan.
     fn plan_of(&self, connection: u64) -> Result<(String, Arc<Plan>)> {
         Err(Error::NoSuchThread { id: connection })
     }
-    /// Bindings of plans that only this session has.
+    /// Returns the session-scoped plan bindings.
     fn bindings(&self) -> Arc<Bindings> {
         Arc::default()
     }
-    /// What the server's statements have done, by digest.
+    /// Returns the server's statement summary by digest.
     fn statements(&self) -> Arc<Statements> {
         Arc::default()
     }
@@ -280,7 +293,7 @@ pub trait Environment: Send + Sync {
     }
 }
 
-/// How LOAD DATA LOCAL asks the client for a file.
+/// Channel used by LOAD DATA LOCAL to request a file from the client.
 #[derive(Clone)]
 pub struct LocalFiles {
     requests: mpsc::Sender<LocalFileRequest>,
@@ -288,21 +301,25 @@ pub struct LocalFiles {
 
 /// The connection's side of [`LocalFiles::open`].
 pub struct LocalFileRequest {
-    /// The file the client is asked for.
+    /// Path of the file requested from the client.
     pub path: String,
-    /// Where its contents go, piece by piece; answered once the client has been asked.
+    /// Receives the stream of file contents once the request has been sent to the client.
     pub reply: oneshot::Sender<mpsc::Receiver<Bytes>>,
 }
 
 impl LocalFiles {
-    /// A pair: the statement's side and the connection's.
+    /// Creates the statement's end and the connection's end of the channel.
     pub fn channel() -> (LocalFiles, mpsc::Receiver<LocalFileRequest>) {
         let (requests, receiver) = mpsc::channel(1);
         (LocalFiles { requests }, receiver)
     }
 
-    /// Asks the client for a file; its contents come in pieces until the channel closes. Dropping the receiver early
-    /// discards the rest.
+    /// Requests a file from the client. The contents arrive in chunks until the channel closes. Dropping the
+    /// receiver early discards the rest.
+    ///
+    /// # Errors
+    ///
+    /// Returns `LocalInfileDisabled` if the connection does not serve the request.
     pub async fn open(&self, path: &str) -> Result<mpsc::Receiver<Bytes>> {
         let (reply, answer) = oneshot::channel();
         let request = LocalFileRequest { path: path.to_owned(), reply };
@@ -313,14 +330,18 @@ impl LocalFiles {
 
 /// The rows of a result set.
 pub enum Rows {
-    /// They are all here.
+    /// Fully materialized rows.
     Batches(Vec<RecordBatch>),
-    /// They come as they are computed.
+    /// Rows streamed as they are computed.
     Stream(BoxStream<'static, Result<RecordBatch>>),
 }
 
 impl Rows {
-    /// All of them, computed and charged to the statement for as long as the reservation is kept.
+    /// Materializes all rows. They are charged to the statement until the returned reservation is dropped.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the stream fails or the memory quota is exceeded.
     pub async fn collect(self, memory: &Arc<Memory>) -> Result<(Vec<RecordBatch>, Reservation)> {
         let mut held = memory.reserve();
         let mut stream = match self {
@@ -340,26 +361,30 @@ impl Rows {
     }
 }
 
-/// What a statement answers.
+/// The result of a statement.
 pub enum Output {
-    /// OK; the numbers are in [`StatementContext::effects`].
+    /// An OK packet; the counters are in [`StatementContext::effects`].
     Done,
     /// A result set.
     Rows {
-        /// Its columns.
+        /// Result columns.
         schema: SchemaRef,
-        /// Its rows.
+        /// Result rows.
         rows: Rows,
     },
 }
 
 impl StatementContext {
-    /// Holds on to tables until the statement ends.
+    /// Holds the metadata locks in `tables` until the statement ends.
     pub fn uses(&self, tables: TransactionSchema) {
         let _ = self.used.set(tables);
     }
 
-    /// Charges what the transaction has written so far.
+    /// Charges the transaction's buffered writes to the statement's memory quota.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the memory quota is exceeded.
     pub fn charge_writes(&self) -> Result<()> {
         let Some(txn) = self.txn.begun_transaction() else { return Ok(()) };
         let mut written = self.written.lock();
@@ -367,12 +392,20 @@ impl StatementContext {
         Ok(written.resize(txn.memory_bytes())?)
     }
 
-    /// The database that an unqualified name means.
+    /// Returns the database used to resolve unqualified names.
+    ///
+    /// # Errors
+    ///
+    /// Returns `NoDatabase` (1046) if no database is selected.
     pub fn current_database(&self) -> Result<&str> {
         self.database.as_deref().ok_or(Error::NoDatabase)
     }
 
-    /// Fails once the statement is to stop.
+    /// Checks whether the statement has been cancelled.
+    ///
+    /// # Errors
+    ///
+    /// Returns `QueryInterrupted` (1317) if it has.
     pub fn check_cancelled(&self) -> Result<()> {
         if self.cancel.is_cancelled() { Err(Error::QueryInterrupted) } else { Ok(()) }
     }

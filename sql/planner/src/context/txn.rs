@@ -1,4 +1,4 @@
-//! The transaction that a statement reads and writes in.
+//! The transaction and read views of a statement.
 
 use std::sync::Arc;
 
@@ -8,43 +8,46 @@ use tokio::sync::OnceCell;
 use rutile_catalog::model::TableId;
 use rutile_error::{Error, Result};
 
-/// Transaction isolation levels that exist here.
+/// Supported transaction isolation levels.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Isolation {
-    /// Each statement reads what is committed when it starts.
+    /// Each statement reads the data committed before it starts.
     ReadCommitted,
     /// All statements read one snapshot: snapshot isolation.
     RepeatableRead,
-    /// All statements read the newest data and lock it, shared: no row that was read changes before the transaction ends.
+    /// Statements read the latest data and take shared locks, so rows that were read cannot change before the
+    /// transaction ends.
     Serializable,
 }
 
-/// The transaction one statement runs in. Timestamps and transactions are taken when first asked for, never before: a
-/// SELECT of constants costs nothing, a point read outside a transaction no timestamp.
+/// The transaction of one statement. Timestamps and transactions are acquired lazily: a SELECT of constants
+/// needs neither, and an autocommit point get needs no timestamp.
 pub struct StatementTxn {
     client: Client,
-    /// The open transaction of a session inside BEGIN or with autocommit off; for a lone statement, its own.
+    /// The session's open transaction (after BEGIN or with autocommit off), or the autocommit statement's own
+    /// transaction.
     txn: Arc<OnceCell<Transaction>>,
     options: TxnOptions,
     isolation: Isolation,
     /// Whether the transaction outlives the statement.
     explicit: bool,
-    /// The statement may write while it still reads: it does not see what it has written itself.
+    /// Whether the statement may write while still reading. If so, it must not see its own writes.
     writes: bool,
     read_only: bool,
-    /// How old the data may be that a lone SELECT reads, in seconds.
+    /// Staleness allowed for an autocommit SELECT, in seconds.
     staleness_s: u64,
     view: OnceCell<ReadView>,
     current_view: OnceCell<ReadView>,
 }
 
 impl StatementTxn {
-    /// For those who look on: it does not keep the transaction alive.
+    /// Returns a weak reference for monitoring, which does not keep the transaction alive.
     pub fn watched(&self) -> std::sync::Weak<OnceCell<Transaction>> {
         Arc::downgrade(&self.txn)
     }
 
-    /// A lone statement's: its transaction is begun on the first write and committed by the session when it ends.
+    /// Creates the transaction of an autocommit statement. It begins on the first write, and the session
+    /// commits it when the statement ends.
     pub fn autocommit(client: Client, mode: TxnMode, read_only: bool) -> StatementTxn {
         StatementTxn {
             client,
@@ -60,7 +63,7 @@ impl StatementTxn {
         }
     }
 
-    /// A statement's within the session's open transaction.
+    /// Creates a statement's view of the session's open transaction.
     pub fn within(
         client: Client,
         txn: Arc<OnceCell<Transaction>>,
@@ -83,14 +86,14 @@ impl StatementTxn {
         }
     }
 
-    /// The same for a lone statement that writes and must find at its end what it has read.
+    /// Makes an autocommit write statement validate its reads at commit.
     #[must_use]
     pub fn serializable(mut self) -> StatementTxn {
         self.options.serializable = true;
         self
     }
 
-    /// The same for a lone statement, with reads of these peers, and of data that may be so old.
+    /// Selects the replicas that an autocommit statement reads from and the allowed staleness.
     #[must_use]
     pub fn read_from(mut self, from: ReadFrom, staleness_s: u64) -> StatementTxn {
         self.options.read_from = from;
@@ -98,7 +101,8 @@ impl StatementTxn {
         self
     }
 
-    /// For another try of a lone statement: nothing is written yet, its locks are still there, and its views are new.
+    /// Prepares an autocommit statement for a retry: writes are undone, locks are retained and read views are
+    /// reset.
     pub fn again(&self) -> StatementTxn {
         if let Some(txn) = self.txn.get() {
             txn.undo_writes();
@@ -115,7 +119,8 @@ impl StatementTxn {
 
     fn view_of(&self, txn: &Transaction, ts: Timestamp) -> ReadView {
         match (self.explicit, self.writes) {
-            // Whatever its transaction has written, it has written itself.
+            // In an autocommit statement all of the transaction's writes are the statement's own, so a plain
+            // snapshot suffices.
             (false, _) if !self.options.serializable => {
                 self.client.snapshot(ts).read_from(self.options.read_from).into()
             }
@@ -129,19 +134,19 @@ impl StatementTxn {
         self.explicit
     }
 
-    /// Whether what is read is locked although no statement asks for it.
+    /// Returns whether plain reads take locks implicitly (SERIALIZABLE).
     pub fn locks_reads(&self) -> bool {
         self.explicit && !self.read_only && self.isolation == Isolation::Serializable
     }
 
-    /// The same, whose commit waits so long for others' locks.
+    /// Sets how long the commit waits for locks held by other transactions.
     #[must_use]
     pub fn waiting(mut self, lock_wait_ms: u64) -> StatementTxn {
         self.options.lock_wait_ms = Some(lock_wait_ms);
         self
     }
 
-    /// Whether what is not there is locked, too: nobody can insert it then.
+    /// Returns whether missing keys are also locked, which prevents concurrent inserts.
     pub fn locks_absent(&self) -> bool {
         self.isolation != Isolation::ReadCommitted
     }
@@ -151,12 +156,16 @@ impl StatementTxn {
         self.options.mode == TxnMode::Pessimistic
     }
 
-    /// Whether what was read is checked when the transaction ends.
+    /// Returns whether reads are validated at commit.
     pub fn is_serializable(&self) -> bool {
         self.options.serializable
     }
 
-    /// The transaction, begun if it is not yet. Writes and locks go through it; refused when it is READ ONLY.
+    /// Returns the transaction for writing or locking, beginning it if necessary.
+    ///
+    /// # Errors
+    ///
+    /// Returns `ReadOnlyTransaction` in a READ ONLY transaction, or fails if the transaction cannot begin.
     pub async fn transaction(&self) -> Result<&Transaction> {
         if self.read_only {
             return Err(Error::ReadOnlyTransaction);
@@ -164,7 +173,13 @@ impl StatementTxn {
         self.begun().await
     }
 
-    /// The same to write a table: temporary ones may be written in a READ ONLY transaction, too.
+    /// Returns the transaction for writing to `table`. Temporary tables are writable even in a READ ONLY
+    /// transaction.
+    ///
+    /// # Errors
+    ///
+    /// Returns `ReadOnlyTransaction` for a permanent table in a READ ONLY transaction, or fails if the
+    /// transaction cannot begin.
     pub async fn transaction_for(&self, table: TableId) -> Result<&Transaction> {
         if table.is_temporary() { self.begun().await } else { self.transaction().await }
     }
@@ -173,12 +188,17 @@ impl StatementTxn {
         self.txn.get_or_try_init(|| async { Ok(self.client.begin(self.options.clone()).await?) }).await
     }
 
-    /// The transaction if it has begun.
+    /// Returns the transaction if it has begun.
     pub fn begun_transaction(&self) -> Option<&Transaction> {
         self.txn.get()
     }
 
-    /// What a plain SELECT reads: one consistent view for the whole statement, own writes over it.
+    /// Returns the view for snapshot reads (plain SELECT): one consistent snapshot per statement, overlaid
+    /// with the transaction's writes.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a timestamp cannot be obtained from PD.
     pub async fn read_view(&self) -> Result<ReadView> {
         let view = self.view.get_or_try_init(|| async {
             if !self.explicit && self.txn.get().is_none() && !self.options.serializable {
@@ -200,16 +220,22 @@ impl StatementTxn {
         Ok(view.await?.clone())
     }
 
-    /// What a read of one single key may use instead of [`StatementTxn::read_view`] when the statement is nothing but
-    /// that read: the newest committed version, without asking for a timestamp. `None` inside a transaction.
+    /// Returns a view of the latest committed data that needs no timestamp. It may replace
+    /// [`StatementTxn::read_view`] only if the whole statement reads a single key. Returns `None` inside a
+    /// transaction.
     pub fn newest_view(&self) -> Option<ReadView> {
         let lone = !self.explicit && self.txn.get().is_none() && self.staleness_s == 0;
         let lone = lone && !self.options.serializable;
         lone.then(|| self.client.snapshot(Timestamp::MAX).read_from(self.options.read_from).into())
     }
 
-    /// What UPDATE, DELETE and SELECT … FOR UPDATE read: the newest committed data in a pessimistic transaction (a
-    /// fresh for_update_ts, taken once per statement), the transaction's snapshot in an optimistic one; own writes over it.
+    /// Returns the view for current reads (UPDATE, DELETE and SELECT … FOR UPDATE), overlaid with the
+    /// transaction's writes. A pessimistic transaction reads at a fresh `for_update_ts`, taken once per
+    /// statement; an optimistic transaction reads its snapshot.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a timestamp cannot be obtained from PD.
     pub async fn current_view(&self) -> Result<ReadView> {
         let view = self.current_view.get_or_try_init(|| async {
             let txn = self.begun().await?;

@@ -1,7 +1,8 @@
-//! How to read one table: by point, by range, through which index, in which order.
+//! Access path selection: chooses between point gets, table range scans and index scans, and the scan
+//! direction.
 //!
-//! The unit of cost is one row of a scan. Reading a row through an index costs [`LOOKUP_COST_PER_ROW`] of them, less where the
-//! index has the rows' own order; how many rows there are is what the table's statistics say.
+//! The unit of cost is one scanned row. A row read through an index costs `LOOKUP_COST_PER_ROW` units, or
+//! less if the index order correlates with the table order. Row counts come from the table's statistics.
 
 use std::sync::Arc;
 
@@ -17,42 +18,44 @@ use crate::plan::range::{AccessConditions, RangeExpr, RangeOp};
 use crate::plan::schema::{ColumnId, Schema};
 use rutile_catalog::model::{HandleKind, IndexInfo, TableInfo};
 
-/// Rows a table is taken to have when nothing is known of it.
+/// Row count assumed for a table without statistics.
 pub use rutile_catalog::statistics::model::ROWS_GUESS as TABLE_ROWS_GUESS;
 
-/// Of a row that an index points to, where it may lie anywhere in the table.
+/// Cost of a row read through an index whose order is unrelated to the table's.
 const LOOKUP_COST_PER_ROW: f64 = 4.0;
-/// Of a row that an index points to, where the rows lie in the index's order.
+/// Cost of a row read through an index whose order matches the table's.
 const LOOKUP_COST_PER_ROW_NEAR: f64 = 2.0;
-/// Of the rows behind one of many keys that are looked up together: finding the place.
+/// Cost of the seek for one key in a batch of range lookups.
 const RANGE_COST: f64 = 50.0;
-/// Of one of many rows that are fetched by their keys.
+/// Cost of one row in a batch get.
 const FETCH_COST: f64 = 25.0;
-/// Costs count scanned rows. Larger tables are scanned from kept columns, by several threads, while their look-ups miss every cache:
+/// Row count above which scans benefit from the column cache and parallelism, while lookups miss every cache.
+/// The cost of lookups grows with the table size from here.
 const KEPT_ROWS_MIN: f64 = 200_000.0;
-/// these weigh up to so many times more.
+/// Maximum factor by which lookups in a large table are penalized.
 const KEPT_GAIN_MAX: f64 = 8.0;
-/// Of a query that wants few rows, so many.
+/// Number of rows that a query with a limit is assumed to need.
 const ROWS_WANTED: f64 = 100.0;
 
-/// One way to read a table.
+/// A candidate access path for a table.
 #[derive(Debug, Clone)]
 pub struct Path {
-    /// `None`: the rows themselves, in the order of handles.
+    /// The index to scan, or `None` for a table scan in handle order.
     pub index: Option<Arc<IndexInfo>>,
     pub found: Match,
-    /// Rows that these find belong to it, too.
+    /// Further ranges whose rows are unioned with these (index merge).
     pub also: Vec<KeyRead>,
-    /// The index holds all columns the query reads.
+    /// Whether the index contains all columns that the query reads.
     pub covering: bool,
-    /// The rows come in the order asked for, when read backwards if `desc`.
+    /// Whether the path provides the required order (scanning backwards if `desc`).
     pub ordered: bool,
     pub desc: bool,
     pub rows: f64,
     pub cost: f64,
 }
 
-/// The cheapest path. `order` is what the parent would otherwise sort by; `limited` says it wants few rows only.
+/// Returns the cheapest access path. `order` is the order that the parent needs, and `limited` says that it
+/// needs only a few rows.
 pub fn choose(scan: &Scan, order: &[SortKey], limited: bool) -> Path {
     let mut paths = vec![table_path(scan, order)];
     for index in &scan.table.indexes {
@@ -85,7 +88,7 @@ fn cost(scan: &Scan, path: &Path, order: &[SortKey], limited: bool) -> f64 {
     let per_row = if path.index.is_some() && path.covering { 0.8 } else { per_row };
     let mut rows = path.rows;
     if limited && path.ordered {
-        // So many are read until enough have passed the other conditions.
+        // The scan stops once enough rows have passed the remaining filters.
         rows = rows.min(ROWS_WANTED * (path.rows / scan.rows()).max(1.0));
     }
     let sort =
@@ -94,7 +97,8 @@ fn cost(scan: &Scan, path: &Path, order: &[SortKey], limited: bool) -> f64 {
     rows * per_row + sort + lookups_setup
 }
 
-/// What a row costs that is read through an index: the nearer the two orders, the fewer places are visited.
+/// Returns the cost of a row read through `index`. It falls as the index order correlates with the table
+/// order.
 fn lookup_cost(scan: &Scan, index: &IndexInfo) -> f64 {
     let first = index.columns.first().and_then(|column| scan.stats.column(&scan.table, column.offset));
     let order = first.map_or(0.0, |column| column.correlation.powi(2));
@@ -115,7 +119,7 @@ fn column_id(scan: &Scan, offset: usize) -> Option<ColumnId> {
     Some(scan.schema.columns[place].id)
 }
 
-/// The columns of an index as its keys hold them.
+/// Returns the key columns of an index.
 pub fn key_columns(scan: &Scan, index: &IndexInfo) -> Vec<KeyColumn> {
     let columns = index.columns.iter().map(|column| KeyColumn {
         id: column_id(scan, column.offset),
@@ -127,11 +131,11 @@ pub fn key_columns(scan: &Scan, index: &IndexInfo) -> Vec<KeyColumn> {
     columns.collect()
 }
 
-/// What the scan's conditions say of one column.
+/// Returns the range conditions that the scan's filters put on one column.
 pub fn conditions_on(scan: &Scan, offset: usize) -> Vec<RangeExpr> {
     let ty = scan.table.columns[offset].ty.clone();
     let ty = match ty.tp {
-        // Conditions are in the session's time zone, as those on a DATETIME are.
+        // Conditions are in the session's time zone, as for DATETIME.
         MysqlType::Timestamp => FieldType { tp: MysqlType::DateTime, ..ty },
         _ => ty,
     };
@@ -159,7 +163,7 @@ fn table_path(scan: &Scan, order: &[SortKey]) -> Path {
     path(scan, None, columns, found, order, true, unique)
 }
 
-/// `None` where the index has not all rows that are asked for.
+/// Builds the path through `index`, or returns `None` if the index does not contain all required rows.
 fn index_path(scan: &Scan, index: &Arc<IndexInfo>, order: &[SortKey]) -> Option<Path> {
     let columns = key_columns(scan, index);
     let found = match_key(&columns, &scan.filters);
@@ -188,7 +192,7 @@ fn path(
     Path { index, found, also: Vec::new(), covering, ordered, desc, rows, cost: 0.0 }
 }
 
-/// A condition whose alternatives are each about the beginning of some key: the rows that any of the keys finds.
+/// Builds an index merge path for an OR condition in which every disjunct matches a prefix of some key.
 fn merged_path(scan: &Scan) -> Option<Path> {
     let mut best: Option<Path> = None;
     for filter in scan.filters.iter().filter(|filter| filter.function_name() == Some("or")) {
@@ -209,7 +213,7 @@ fn merged_path(scan: &Scan) -> Option<Path> {
     best
 }
 
-/// The key that finds the rows of which a condition holds with fewest others, and how many rows it finds.
+/// Returns the most selective key ranges for `condition`, with their estimated row count.
 fn key_read(scan: &Scan, condition: Expr) -> Option<(KeyRead, f64)> {
     let mut filters = Vec::new();
     split_and(condition, &mut |part| filters.push(part));
@@ -231,7 +235,7 @@ fn key_read(scan: &Scan, condition: Expr) -> Option<(KeyRead, f64)> {
     reads.min_by(|a, b| a.1.total_cmp(&b.1))
 }
 
-/// Rows in the part of a key that conditions select.
+/// Estimates the number of rows in the matched key ranges.
 fn rows_in(scan: &Scan, found: &Match) -> f64 {
     if found.used.is_empty() {
         return scan.stats.rows.max(1.0);
@@ -240,8 +244,8 @@ fn rows_in(scan: &Scan, found: &Match) -> f64 {
     (scan.stats.rows * scan.selectivity(&used)).max(1.0)
 }
 
-/// Whether reading the key forwards (`Some(false)`) or backwards (`Some(true)`) gives the order asked for: columns fixed to one
-/// value may be skipped.
+/// Returns whether scanning the key forwards (`Some(false)`) or backwards (`Some(true)`) provides `order`.
+/// Columns fixed to one value may be skipped.
 fn gives_order(columns: &[KeyColumn], found: &Match, order: &[SortKey]) -> Option<bool> {
     if order.is_empty() {
         return None;
@@ -264,7 +268,7 @@ fn gives_order(columns: &[KeyColumn], found: &Match, order: &[SortKey]) -> Optio
     if keys.peek().is_none() { backwards } else { None }
 }
 
-/// Whether an index's entries hold all these columns: its own ones that are whole, and the handle.
+/// Returns whether an index covers all these columns, through its non-prefix columns or the integer handle.
 pub fn covers(table: &TableInfo, index: &IndexInfo, offsets: &[usize]) -> bool {
     let in_index = |offset: usize| index.columns.iter().any(|c| c.offset == offset && c.prefix.is_none());
     let in_handle = |offset: usize| match table.handle {
@@ -274,8 +278,9 @@ pub fn covers(table: &TableInfo, index: &IndexInfo, offsets: &[usize]) -> bool {
     offsets.iter().all(|&offset| in_index(offset) || in_handle(offset))
 }
 
-/// A key that begins with columns which `conditions` equate with what `outer` gives, or the scan's own ones with constants: the path to
-/// look it up by (its conditions are a placeholder), and these values. The most selective key wins.
+/// Finds the cheapest key for an index join. Its leading columns must be equated with columns of `outer` by
+/// `conditions`, or with constants by the scan's filters. Returns the path, whose conditions are a
+/// placeholder, and the lookup values.
 pub fn lookup(scan: &Scan, conditions: &[Expr], outer: &Schema) -> Option<(Path, Vec<Expr>)> {
     if scan.is_virtual {
         return None;
@@ -323,7 +328,8 @@ pub fn lookup(scan: &Scan, conditions: &[Expr], outer: &Schema) -> Option<(Path,
     best
 }
 
-/// The single key that conditions fix entirely, for a point get; several when one column has a list.
+/// Returns the keys for a point get if the filters fix a whole unique key; there are several if one column
+/// has an IN list. Also returns the indexes of the filters that the keys make redundant.
 pub fn point_keys(scan: &Scan) -> Option<(Vec<PointKey>, Vec<usize>)> {
     if scan.is_virtual {
         return None;
@@ -357,14 +363,15 @@ pub fn point_keys(scan: &Scan) -> Option<(Vec<PointKey>, Vec<usize>)> {
     best
 }
 
-/// How many keys a batch of point gets may have.
+/// Maximum number of keys in a batch point get.
 const POINT_KEYS_MAX: usize = 4096;
 
 fn whole_keys(index: &Option<Arc<IndexInfo>>, found: &Match) -> Option<Vec<PointKey>> {
     let mut keys: Vec<Vec<Expr>> = vec![Vec::new()];
     let (mut exact_columns, mut lists) = (0, 0);
     for conditions in &found.conditions.columns {
-        // One condition per column, so that nothing contradicts it, and one that its filter says exactly.
+        // Each column must have exactly one condition, so that none contradicts it, and that condition must
+        // be exact.
         let [condition] = conditions.as_slice() else { return None };
         match condition {
             RangeExpr::Cmp { op: RangeOp::Eq, value } => {

@@ -1,10 +1,10 @@
-//! How many rows a logical plan gives, and how many different values its columns have: what costs are made of.
+//! Cardinality estimation: the row count of a logical plan and the number of distinct values (NDV) of its
+//! columns.
 //!
-//! Tables answer from their statistics. A join has `|L| · |R| / max(ndv)` rows for each equality; columns that contain a unique
-//! key of one side count as that key does. Everything else is a guess in the right direction.
+//! Tables are estimated from their statistics. An equi-join yields `|L| · |R| / max(ndv)` rows; join columns
+//! that include a unique key of one side use that key's NDV. Everything else uses fixed heuristics.
 //!
-//! What a node gives follows from its inputs, and every node above asks again: [`Estimates`] remembers the answers, so that a plan
-//! of any depth is estimated in one pass.
+//! [`Estimates`] memoizes the results per node, so a plan of any depth is estimated in one pass.
 
 use std::cell::RefCell;
 use std::collections::{HashMap, HashSet};
@@ -18,22 +18,22 @@ use crate::plan::logical::{Aggregate, Join, JoinKind, LimitClause, LogicalPlan, 
 use crate::plan::schema::{ColumnId, Schema};
 use rutile_catalog::model::HandleKind;
 
-/// Of a condition that is no equality between tables.
+/// Selectivity of a join condition other than an equality.
 pub const OTHER_CONDITION_PART: f64 = 1.0 / 3.0;
-/// Rows that an unknown filter keeps.
+/// Default selectivity of a filter.
 const FILTER_PART: f64 = 0.8;
-/// Rows that a semi join (anti join) keeps where nothing says better.
+/// Default selectivity of a semi or anti join.
 const SEMI_PART: f64 = 0.5;
-/// Rows of each group, where its columns' values are not known.
+/// Assumed rows per group when the NDV of a grouping key is unknown.
 const ROWS_PER_GROUP: f64 = 10.0;
 
-/// How often a recursive common table expression makes new rows of those it has.
+/// Assumed number of iterations of a recursive common table expression.
 const RECURSION_STEPS_GUESS: f64 = 10.0;
 
-/// Rows that JSON_TABLE makes of a document.
+/// Assumed number of rows that JSON_TABLE produces per document.
 const DOCUMENT_ROWS_GUESS: f64 = 10.0;
 
-/// Estimates of plans, each made once. A node is known by where it stands: for `'p` nobody moves or changes it.
+/// Memoized estimates. Nodes are identified by address, which is stable because they are borrowed for `'p`.
 #[derive(Default)]
 pub struct Estimates<'p> {
     rows: RefCell<HashMap<Place<'p>, f64>>,
@@ -41,10 +41,10 @@ pub struct Estimates<'p> {
     keys: RefCell<HashMap<Place<'p>, Keys>>,
 }
 
-/// Sets of columns in which no two rows agree.
+/// Unique keys, each a set of columns.
 type Keys = Rc<Vec<Vec<ColumnId>>>;
 
-/// A node as itself, not as one that looks the same.
+/// A plan node that is compared and hashed by address.
 #[derive(Clone, Copy)]
 struct Place<'p>(&'p LogicalPlan);
 
@@ -63,7 +63,7 @@ impl std::hash::Hash for Place<'_> {
 }
 
 impl<'p> Estimates<'p> {
-    /// Rows a plan gives; at least 1.
+    /// Estimates the row count of a plan; at least 1.
     pub fn rows(&self, plan: &'p LogicalPlan) -> f64 {
         if let Some(rows) = self.rows.borrow().get(&Place(plan)) {
             return *rows;
@@ -99,7 +99,7 @@ impl<'p> Estimates<'p> {
         rows
     }
 
-    /// Rows of a table before any condition.
+    /// Estimates the row count of a plan's table before filters.
     pub fn base_rows(&self, plan: &'p LogicalPlan) -> f64 {
         match plan {
             LogicalPlan::Scan(scan) if !scan.is_virtual => scan.stats.rows.max(1.0),
@@ -125,7 +125,7 @@ impl<'p> Estimates<'p> {
         product.min(input)
     }
 
-    /// Different values of a column; at least 1, at most as many as there are rows.
+    /// Estimates a column's number of distinct values, between 1 and the row count.
     pub fn ndv(&self, plan: &'p LogicalPlan, id: ColumnId) -> f64 {
         if let Some(values) = self.values.borrow().get(&(Place(plan), id)) {
             return *values;
@@ -163,7 +163,7 @@ impl<'p> Estimates<'p> {
         values
     }
 
-    /// Sets of columns in which no two rows of a plan agree.
+    /// Returns the unique keys of a plan's output.
     pub fn unique_keys(&self, plan: &'p LogicalPlan) -> Keys {
         if let Some(keys) = self.keys.borrow().get(&Place(plan)) {
             return Rc::clone(keys);
@@ -197,7 +197,7 @@ impl<'p> Estimates<'p> {
         keys
     }
 
-    /// Whether a left row may come out of a join more than once.
+    /// Returns whether a join may output a left row more than once.
     fn multiplies(&self, join: &'p Join) -> bool {
         match join.kind {
             JoinKind::Semi | JoinKind::Anti | JoinKind::NullAwareAnti | JoinKind::Mark => false,
@@ -224,7 +224,7 @@ impl<'p> Estimates<'p> {
         }
     }
 
-    /// What part of all pairs of rows passes the conditions between two plans.
+    /// Estimates the fraction of row pairs that satisfy the join conditions.
     pub fn selectivity(&self, left: &'p LogicalPlan, right: &'p LogicalPlan, conditions: &[Expr]) -> f64 {
         let mut pairs = Vec::new();
         let mut part = 1.0;
@@ -237,7 +237,7 @@ impl<'p> Estimates<'p> {
         part * self.pairs_part(left, right, &pairs)
     }
 
-    /// What part of all pairs of rows agrees in pairs of columns.
+    /// Estimates the fraction of row pairs that are equal on all the column pairs.
     pub fn pairs_part(
         &self,
         left: &'p LogicalPlan,
@@ -260,7 +260,7 @@ impl<'p> Estimates<'p> {
         1.0 / values.min(self.base_rows(left).max(self.base_rows(right))).max(1.0)
     }
 
-    /// Different values of a unique key before the conditions on its table.
+    /// Estimates the NDV of a unique key before the filters on its table.
     fn key_values(&self, plan: &'p LogicalPlan, key: &[ColumnId]) -> f64 {
         match plan {
             LogicalPlan::Filter { input, .. } => self.key_values(input, key),
@@ -271,7 +271,8 @@ impl<'p> Estimates<'p> {
         }
     }
 
-    /// Different values of a column before the conditions on its table: both sides of a join are thought to lose values alike.
+    /// Estimates the NDV of a column before the filters on its table, assuming that filters remove values
+    /// uniformly on both sides of a join.
     fn base_ndv(&self, plan: &'p LogicalPlan, id: ColumnId) -> f64 {
         match plan {
             LogicalPlan::Scan(scan) if !scan.is_virtual => scan.ndv(id).unwrap_or(1.0),
@@ -282,7 +283,7 @@ impl<'p> Estimates<'p> {
         }
     }
 
-    /// What part of the left rows has a partner.
+    /// Estimates the fraction of left rows that have a match.
     pub fn semi_part(&self, left: &'p LogicalPlan, right: &'p LogicalPlan, conditions: &[Expr]) -> f64 {
         let pairs = conditions.iter().filter_map(|condition| pair(condition, left.schema(), right.schema()));
         let parts = pairs.map(|(l, r)| self.ndv(right, r) / self.base_ndv(left, l).max(1.0));
@@ -306,7 +307,7 @@ fn limit_rows(limit: &LimitClause) -> f64 {
     }
 }
 
-/// Columns of `side` that conditions equate with something outside.
+/// Returns the columns of `side` that `conditions` equate with an expression outside it.
 pub fn equated(conditions: &[Expr], side: &Schema) -> HashSet<ColumnId> {
     let mut found = HashSet::new();
     for condition in conditions {
@@ -345,7 +346,7 @@ fn scan_keys(scan: &Scan) -> Vec<Vec<ColumnId>> {
     keys
 }
 
-/// The columns of an equality of two columns, the left plan's first.
+/// Returns the columns of an equality between the two sides, left column first.
 fn pair(condition: &Expr, left: &Schema, right: &Schema) -> Option<(ColumnId, ColumnId)> {
     if !matches!(condition.function_name(), Some("=" | "<=>")) {
         return None;

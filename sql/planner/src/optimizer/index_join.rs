@@ -1,7 +1,8 @@
-//! Whether a join's side is better looked up by the other side's rows than read as a whole.
+//! Index join planning: decides whether to look up a join's inner side by the outer rows instead of scanning
+//! it.
 //!
-//! The inner side is a table, or what conditions, computed columns and groups make of one, as long as the joined column comes
-//! through unchanged: all rows of a group have the key that is looked up.
+//! The inner side is a table, possibly below filters, projections and aggregates, provided that the join
+//! column passes through them unchanged. All rows of a group then have the lookup key.
 
 use rutile_expr::Expr;
 
@@ -11,32 +12,33 @@ use crate::plan::logical::{JoinKind, JoinMethod, LogicalPlan, Scan};
 use crate::plan::physical::INDEX_JOIN_OUTER_ROWS_MAX;
 use crate::plan::schema::{ColumnId, Schema};
 
-/// Above so many outer rows nothing is looked up in a table of which nothing is known.
+/// Maximum number of outer rows for an index join into a table without statistics.
 const GUESSED_LOOKUPS_MAX: f64 = 500.0;
 
-/// More rows are not kept to see how many come.
+/// Maximum number of build rows for which a hash join may switch to lookups at run time.
 pub const LOOKUP_ROWS_MAX: f64 = 16_384.0;
 
-/// How the inner side is looked up.
+/// A candidate index join and its benefit.
 pub struct Choice {
     pub way: Way,
-    /// What is saved beside reading the inner side as a whole, in rows of a scan; negative if it costs more.
+    /// Cost saved compared with scanning the inner side, in scanned rows; negative if the lookups cost more.
     pub saved: f64,
-    /// By a hint.
+    /// Whether a hint requests this index join.
     pub wanted: bool,
 }
 
-/// From rows of one side to those of the other.
+/// The way in which outer rows are looked up in the inner table.
 pub struct Way {
-    /// Into the table; its conditions are a placeholder for the keys.
+    /// The access path into the table; its conditions are a placeholder for the keys.
     pub path: Path,
-    /// What the outer rows are looked up by.
+    /// The lookup keys, as expressions over the outer rows.
     pub keys: Vec<Expr>,
-    /// For so many outer rows looking them up costs as much as reading the inner side as a whole.
+    /// The number of outer rows at which lookups cost as much as scanning the inner side.
     pub rows_max: f64,
 }
 
-/// The look-up of `outer`'s rows in `inner`, if there is a key for it that is not forbidden; whether it pays is `saved`.
+/// Returns the index join of `outer` into `inner`, if a usable key exists. `saved` says whether it is
+/// worthwhile.
 pub fn choose<'p>(
     kind: JoinKind,
     outer: &'p LogicalPlan,
@@ -65,7 +67,7 @@ pub fn choose<'p>(
     Some(Choice { way, saved, wanted })
 }
 
-/// How rows with the columns `schema` can be looked up in `inner`.
+/// Finds the best way to look up rows with the columns of `schema` in `inner`.
 pub fn way(schema: &Schema, inner: &LogicalPlan, conditions: &[Expr]) -> Option<Way> {
     let on_both: Vec<Expr> = conditions
         .iter()
@@ -79,18 +81,18 @@ pub fn way(schema: &Schema, inner: &LogicalPlan, conditions: &[Expr]) -> Option<
         return None;
     }
     let (path, keys) = access_path::lookup(scan, &on_both, schema)?;
-    // As it is read otherwise: by its own conditions.
+    // The alternative is to scan the table using only its own filters.
     let alone = access_path::choose(scan, &[], false).cost;
     let rows_max = alone / path.cost;
     Some(Way { path, keys, rows_max })
 }
 
-/// How a hint wants the table of a plan to be joined.
+/// Returns the join method that a hint requests for the plan's table.
 pub fn hinted(plan: &LogicalPlan) -> Option<JoinMethod> {
     table(plan)?.join_method
 }
 
-/// What reading a plan's table as a whole costs; `None` where it reads none, or several.
+/// Returns the cost of scanning a plan's table, or `None` unless it reads exactly one stored table.
 pub fn scan_cost(plan: &LogicalPlan) -> Option<f64> {
     let scan = table(plan).filter(|scan| !scan.is_virtual)?;
     Some(match access_path::point_keys(scan) {
@@ -99,7 +101,8 @@ pub fn scan_cost(plan: &LogicalPlan) -> Option<f64> {
     })
 }
 
-/// The table that a chain of operators reads, if its rows with one key can be had by reading the table's rows with that key.
+/// Returns the table below a chain of operators, if a key filter on the chain's output can be pushed down to
+/// it.
 fn table(plan: &LogicalPlan) -> Option<&Scan> {
     match plan {
         LogicalPlan::Scan(scan) => scan.limit.is_none().then_some(scan),
@@ -111,8 +114,8 @@ fn table(plan: &LogicalPlan) -> Option<&Scan> {
     }
 }
 
-/// A condition on the chain's columns as one on the table's; columns for which `outer` holds stay. Conditions on what is
-/// computed on the way become TRUE.
+/// Rewrites a condition on the chain's output in terms of the table's columns, leaving the columns for which
+/// `outer` is true. A condition on a computed column becomes TRUE.
 fn below(plan: &LogicalPlan, condition: Expr, outer: &dyn Fn(ColumnId) -> bool) -> Option<Expr> {
     let (input, columns): (_, Box<dyn Fn(ColumnId) -> Option<ColumnId> + '_>) = match plan {
         LogicalPlan::Scan(_) => return Some(condition),

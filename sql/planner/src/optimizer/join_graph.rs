@@ -1,4 +1,5 @@
-//! What joins join, freed from the order they were written in: the joined plans, and the conditions between them.
+//! The join graph: the inputs of a join tree and the conditions between them, independent of the written join
+//! order.
 
 use std::collections::{HashMap, HashSet};
 
@@ -9,49 +10,49 @@ use super::cardinality::Estimates;
 use crate::plan::logical::{Join, JoinKind, LogicalPlan};
 use crate::plan::schema::{ColumnId, Schema};
 
-/// A set of nodes, by their places.
+/// A set of nodes, as a bit mask of their indexes.
 pub type Mask = u64;
 
-/// Nodes a graph may have: as many as a mask has bits.
+/// Maximum number of nodes in a graph: the number of bits in a mask.
 pub const NODES_MAX: usize = Mask::BITS as usize;
 
-/// One of the plans that are joined.
+/// One input of the join.
 pub struct Node {
     pub plan: LogicalPlan,
-    /// How it hangs on the others: `Inner`, or the kind of the join whose right side it is.
+    /// `Inner`, or the kind of the outer, semi or anti join whose right side this node is.
     pub kind: JoinKind,
     /// For the right side of an outer, semi or anti join: that join's conditions.
     pub on: Vec<Expr>,
-    /// For such a right side: the nodes that have to be joined before.
+    /// For the right side of an outer, semi or anti join: the nodes that must be joined first.
     pub requires: Mask,
     pub rows: f64,
 }
 
-/// Nodes, and the conditions of all inner joins between them.
+/// The join inputs and the conditions of all inner joins between them.
 #[derive(Default)]
 pub struct JoinGraph {
     pub nodes: Vec<Node>,
-    /// Conditions with the nodes they are about; equalities of columns are in `classes`.
+    /// Conditions, each with the nodes it references. Column equalities are in `classes` instead.
     pub conditions: Vec<(Expr, Mask)>,
-    /// Columns that are equal in every row of the result.
+    /// Equivalence classes of columns that are equal in every result row.
     pub classes: Vec<Class>,
     /// The equalities as they were written.
     pub equalities: Vec<Expr>,
     owners: HashMap<ColumnId, usize>,
 }
 
-/// Columns that are equal to each other, with the node of each.
+/// An equivalence class of columns, each with the index of its node.
 pub struct Class {
     pub members: Vec<(Expr, usize)>,
     pub mask: Mask,
 }
 
-/// Whether a join's sides may be joined in another order with what is around it.
+/// Returns whether a join may be reordered with its neighbors.
 pub fn is_free(join: &Join) -> bool {
     !join.straight && !matches!(join.kind, JoinKind::Right | JoinKind::Mark)
 }
 
-/// The joined plans that a graph of a tree has.
+/// Returns the number of nodes in the join graph of `plan`.
 pub fn count_nodes(plan: &LogicalPlan) -> usize {
     match plan {
         LogicalPlan::Join(join) if is_free(join) && join.kind == JoinKind::Inner => {
@@ -65,7 +66,8 @@ pub fn count_nodes(plan: &LogicalPlan) -> usize {
     }
 }
 
-/// Whether a projection of a join changes nothing but names: the join below is one with that above.
+/// Returns whether a projection over a join only renames or drops columns, so that the join can be merged
+/// with the one above.
 fn is_transparent(input: &LogicalPlan, exprs: &[Expr], schema: &Schema) -> bool {
     matches!(input, LogicalPlan::Join(join) if is_free(join))
         && exprs
@@ -75,7 +77,7 @@ fn is_transparent(input: &LogicalPlan, exprs: &[Expr], schema: &Schema) -> bool 
 }
 
 impl JoinGraph {
-    /// The graph of a tree of joins. `leaf` is what is done with the plans that are joined.
+    /// Builds the graph of a join tree. `leaf` is applied to each input.
     pub fn new(plan: LogicalPlan, leaf: &mut dyn FnMut(LogicalPlan) -> LogicalPlan) -> JoinGraph {
         let mut graph = JoinGraph::default();
         let mut conditions = Vec::new();
@@ -138,12 +140,12 @@ impl JoinGraph {
         }
     }
 
-    /// The nodes whose columns an expression reads.
+    /// Returns the nodes whose columns `expr` reads.
     pub fn mask_of(&self, expr: &Expr) -> Mask {
         expr.columns().iter().fold(0, |mask, id| mask | self.owners.get(id).map_or(0, |place| 1 << place))
     }
 
-    /// Both columns of an equality that is as good as identity: same representation, same collation.
+    /// Returns both columns of an equality if they are interchangeable: same representation and collation.
     fn equality(&self, condition: &Expr) -> Option<(Expr, Expr)> {
         let Expr::Call(call) = condition else { return None };
         let (left @ Expr::Column { .. }, right @ Expr::Column { .. }) =
@@ -179,7 +181,7 @@ impl JoinGraph {
         self.classes = rest;
     }
 
-    /// Two equal columns of one node: a condition on that node.
+    /// Pushes conditions on a single node down to it, including equalities between two of its columns.
     fn restrict_nodes(&mut self) {
         for class in &self.classes {
             for place in 0..self.nodes.len() {
@@ -196,7 +198,8 @@ impl JoinGraph {
         for (condition, mask) in conditions {
             let place = mask.trailing_zeros() as usize;
             match self.nodes.get_mut(place) {
-                // A row that an outer join makes up has to be tested, too.
+                // Rows that an outer join pads with NULLs must be tested too, so push down only into inner
+                // nodes.
                 Some(node) if mask.count_ones() == 1 && node.kind == JoinKind::Inner => {
                     let whole = std::mem::replace(&mut node.plan, LogicalPlan::dual());
                     node.plan = restricted(whole, condition);
@@ -207,7 +210,7 @@ impl JoinGraph {
         }
     }
 
-    /// The nodes that a condition or an equality joins with one of `mask`.
+    /// Returns the nodes outside `mask` that a condition or equality connects to it.
     pub fn neighbours(&self, mask: Mask) -> Mask {
         let conditions = self.conditions.iter().map(|(_, of)| *of);
         let classes = self.classes.iter().map(|class| class.mask);
@@ -217,8 +220,9 @@ impl JoinGraph {
             & !mask
     }
 
-    /// The conditions that can be tested once `left` and `right` are joined, and not before. Those on a right side that `hangs`
-    /// on the left one were not tested on it alone.
+    /// Returns the conditions that become evaluable when `left` and `right` are joined. If `is_dependent`,
+    /// `right` is the right side of an outer, semi or anti join, and conditions on it alone are included too,
+    /// as they were not pushed down.
     pub fn conditions_between(&self, left: Mask, right: Mask, hangs: bool) -> Vec<Expr> {
         let both = left | right;
         let mut found = Vec::new();
@@ -226,7 +230,7 @@ impl JoinGraph {
             let of = |mask: Mask| class.members.iter().filter(move |(_, place)| mask & (1 << place) != 0);
             let pairs = of(left).flat_map(|(l, _)| of(right).map(move |(r, _)| (l, r)));
             let mut all: Vec<(&Expr, &Expr)> = pairs.collect();
-            // One that was written, if there is one.
+            // Prefer an equality that appears in the query.
             all.sort_by_key(|(l, r)| !self.equalities.iter().any(|known| equates(known, l, r)));
             found.extend(all.first().and_then(|(l, r)| equality_of(&self.equalities, l, r)));
         }
@@ -238,12 +242,12 @@ impl JoinGraph {
     }
 }
 
-/// Whether of a join's right side nothing comes out.
+/// Returns whether the join is a semi or anti join, which outputs no columns of its right side.
 pub fn is_half(kind: JoinKind) -> bool {
     matches!(kind, JoinKind::Semi | JoinKind::Anti | JoinKind::NullAwareAnti)
 }
 
-/// Types of one column differ where an outer join makes it nullable.
+/// Compares columns by id, as a column's type differs where an outer join makes it nullable.
 fn same(a: &Expr, b: &Expr) -> bool {
     crate::plan::exprs::same_expr(a, b)
 }
@@ -253,7 +257,7 @@ fn equates(condition: &Expr, left: &Expr, right: &Expr) -> bool {
     (same(a, left) && same(b, right)) || (same(a, right) && same(b, left))
 }
 
-/// `left = right`, made like an equality that is there already.
+/// Builds `left = right`, using an existing equality as the template.
 fn equality_of(equalities: &[Expr], left: &Expr, right: &Expr) -> Option<Expr> {
     if let Some(written) = equalities.iter().find(|known| equates(known, left, right)) {
         return Some(written.clone());
@@ -265,7 +269,7 @@ fn equality_of(equalities: &[Expr], left: &Expr, right: &Expr) -> Option<Expr> {
     Some(Expr::Call(call))
 }
 
-/// A plan with one more condition.
+/// Adds a filter condition to a plan.
 pub fn restricted(plan: LogicalPlan, condition: Expr) -> LogicalPlan {
     match plan {
         LogicalPlan::Scan(mut scan) => {

@@ -1,10 +1,11 @@
-//! Bringing both sides of an equality to values that are equal exactly when their bytes are.
+//! Hash join keys: converts both sides of an equality to values that are equal exactly when their bytes are
+//! equal.
 
 use rutile_expr::types::field_type::Family;
 use rutile_expr::types::{Collation, FieldType};
 use rutile_expr::{Expr, registry};
 
-/// Both sides as hash keys, or `None` when they must be compared pair by pair.
+/// Returns both sides as hash keys, or `None` if they must be compared pair by pair.
 pub fn alike(left: Expr, right: Expr, collation: Collation) -> Option<(Expr, Expr)> {
     let (l, r) = (left.field_type().clone(), right.field_type().clone());
     match (l.family(), r.family()) {

@@ -1,9 +1,12 @@
-//! The order of joins, by cost.
+//! Cost-based join reordering.
 //!
-//! Inner joins commute and associate; the right side of an outer, semi or anti join may be joined as soon as the tables that its
-//! conditions name are there. Up to [`EXACT_MAX`] nodes every tree is tried that joins on conditions, bushy ones too (dynamic
-//! programming over sets of nodes, Moerkotte and Neumann's DPsub); above, the pair of plans whose join is smallest is joined
-//! first, again and again. `STRAIGHT_JOIN` and the hint `JOIN_FIXED_ORDER` leave joins as written.
+//! Inner joins commute and associate. The right side of an outer, semi or anti join (a dependent node) can be
+//! joined as soon as the tables that its conditions reference are present.
+//!
+//! For up to `EXACT_MAX` nodes, dynamic programming over node sets (DPsub, Moerkotte and Neumann) considers
+//! all join trees, including bushy ones, and avoids cross products where possible. For more nodes, a greedy
+//! search repeatedly joins the pair with the smallest result. `STRAIGHT_JOIN` and the `JOIN_FIXED_ORDER` hint
+//! keep the written order.
 
 use std::collections::HashMap;
 
@@ -17,9 +20,9 @@ use crate::plan::exprs::children_mut;
 use crate::plan::logical::{Join, JoinKind, LogicalPlan};
 use crate::plan::schema::{ColumnId, Schema};
 
-/// Joins of so many nodes are searched through entirely: at most 3^12 / 2 pairs of sets.
+/// Maximum number of nodes for an exhaustive search, which visits at most 3^12 / 2 pairs of sets.
 const EXACT_MAX: usize = 12;
-/// Cost of a row that is put into a hash table, of one that looks in it being 1.
+/// Cost of inserting a row into a hash table, relative to a probe.
 const BUILD_COST: f64 = 1.5;
 
 /// Reorders every group of joins in a tree.
@@ -34,7 +37,7 @@ pub fn reorder(mut plan: LogicalPlan) -> LogicalPlan {
     plan
 }
 
-/// A join tree, by places of nodes.
+/// The best join tree found for a set of nodes.
 #[derive(Debug, Clone)]
 struct Tree {
     rows: f64,
@@ -50,7 +53,7 @@ fn ordered(mut graph: JoinGraph) -> LogicalPlan {
     let trees = if count <= EXACT_MAX { search.exact(all) } else { search.greedy() };
     let mut nodes: Vec<Option<Node>> = std::mem::take(&mut graph.nodes).into_iter().map(Some).collect();
     let plan = build(all, &graph, &trees, &mut nodes);
-    // Conditions that no join could test: they name no node, or only one that an outer join makes up.
+    // Conditions that no join evaluates: they reference no node, or only the graph's single node.
     let left: Vec<Expr> = graph
         .conditions
         .iter()
@@ -60,27 +63,27 @@ fn ordered(mut graph: JoinGraph) -> LogicalPlan {
     filtered(plan, left)
 }
 
-/// What the search asks about sets of nodes again and again, worked out once.
+/// State of the join order search, with precomputed and memoized estimates.
 struct Search<'g> {
     graph: &'g JoinGraph,
     estimates: Estimates<'g>,
-    /// By node: the nodes that something joins it with.
+    /// The neighbors of each node.
     adjacent: Vec<Mask>,
-    /// By node: its column in each class of equal columns it has one in.
+    /// For each node, its column in each equivalence class that it belongs to.
     classes: Vec<Vec<(usize, ColumnId)>>,
-    /// By class: its columns with the node and the number of values of each.
+    /// For each equivalence class, its columns as (node, column, NDV).
     members: Vec<Vec<(usize, ColumnId, f64)>>,
-    /// By what each other condition multiplies the rows, once its nodes are joined.
+    /// The other join conditions, each with its nodes and its selectivity.
     conditions: Vec<(Mask, f64)>,
-    /// By what each right side of an outer, semi or anti join multiplies them.
+    /// The dependent nodes, each with the factor by which it multiplies the row count.
     hanging: Vec<(Mask, f64)>,
     inner_rows: HashMap<Mask, f64>,
     rows: HashMap<Mask, f64>,
-    /// What a row costs that is looked up in a node, by the node and what it is joined on: classes, then conditions.
+    /// Cost per lookup into a node, keyed by the node and what it is joined on (classes, then conditions).
     lookups: HashMap<(usize, Vec<usize>), Option<f64>>,
 }
 
-/// A set of nodes that is joined, what is next to it, and what its nodes hang on.
+/// A set of nodes, with its neighbors and the nodes that its members depend on.
 #[derive(Debug, Clone, Copy, Default)]
 struct Set {
     mask: Mask,
@@ -94,18 +97,18 @@ impl Set {
         Set { mask, near: (self.near | other.near) & !mask, needs: self.needs | other.needs }
     }
 
-    /// Whether it is a plan by itself: what its nodes hang on is in it.
+    /// Returns whether the set contains all nodes that its members depend on.
     fn is_whole(self) -> bool {
         self.needs & !self.mask == 0
     }
 
-    /// Whether it is one node that hangs on nodes of the other.
+    /// Returns whether this is a single dependent node whose requirements `other` satisfies.
     fn hangs_on(self, other: Set) -> bool {
         self.mask.is_power_of_two() && self.needs != 0 && self.needs & !other.mask == 0 && other.is_whole()
     }
 
-    /// Whether two sets may be joined: inner joins of whole plans, or one node that hangs on the other set. Answers them in the
-    /// order they have to be taken in.
+    /// Returns the (left, right) order in which two sets can be joined, if they can: either both are
+    /// self-contained, or one is a single node that depends on the other.
     fn joined(self, other: Set) -> Option<(Mask, Mask)> {
         match () {
             () if other.hangs_on(self) => Some((self.mask, other.mask)),
@@ -168,7 +171,8 @@ impl<'g> Search<'g> {
         (set, Tree { rows, cost: index_join::scan_cost(plan).unwrap_or(rows), sides: None })
     }
 
-    /// The cheapest of all trees: for each set, after all smaller numbers and so after all its parts, that of its cheapest halves.
+    /// Finds the cheapest tree by dynamic programming. Masks are visited in ascending order, so all subsets
+    /// of a set are solved before it.
     fn exact(&mut self, all: Mask) -> HashMap<Mask, Tree> {
         let mut sets = vec![Set::default(); all as usize + 1];
         let mut trees: Vec<Option<Tree>> = vec![None; all as usize + 1];
@@ -185,7 +189,7 @@ impl<'g> Search<'g> {
                 continue;
             }
             let rows = self.rows_of(mask);
-            // A product is joined only where nothing else makes the set.
+            // Consider cross products only if the set cannot be built otherwise.
             for products in [false, true] {
                 let made = trees[mask as usize].is_some();
                 if products && (made || (mask != all && set.near != 0 && connected)) {
@@ -212,7 +216,7 @@ impl<'g> Search<'g> {
         trees.filter_map(|(mask, tree)| Some((mask as Mask, tree?))).collect()
     }
 
-    /// Again and again the two trees whose join is smallest.
+    /// Repeatedly joins the two trees whose join has the fewest rows.
     fn greedy(&mut self) -> HashMap<Mask, Tree> {
         let mut roots = Vec::new();
         let mut trees = HashMap::new();
@@ -247,7 +251,8 @@ impl<'g> Search<'g> {
         trees
     }
 
-    /// Of two trees and their join's rows. The smaller side is put into a hash table, or one side's rows are looked up in the other.
+    /// Returns the cost of joining two trees into `rows` rows: the cheaper of a hash join that builds on the
+    /// smaller side and an index join.
     fn join_cost(&mut self, (l, r): (Mask, Mask), (left, right): (&Tree, &Tree), rows: f64) -> f64 {
         let (small, large) = (left.rows.min(right.rows), left.rows.max(right.rows));
         let hashed = left.cost + right.cost + small * BUILD_COST + large;
@@ -258,7 +263,7 @@ impl<'g> Search<'g> {
         [forwards, backwards].into_iter().flatten().fold(hashed, f64::min) + rows
     }
 
-    /// What a row of some nodes costs that is looked up in another one.
+    /// Returns the cost of looking up one row of `from` in the single node `into`, if that is possible.
     fn lookup_cost(&mut self, from: Mask, into: Mask) -> Option<f64> {
         let place = into.trailing_zeros() as usize;
         if !into.is_power_of_two() {
@@ -287,7 +292,7 @@ impl<'g> Search<'g> {
         cost
     }
 
-    /// Rows of the join of a set: the same whatever its order.
+    /// Estimates the row count of the join of a set, which is independent of the join order.
     fn rows_of(&mut self, mask: Mask) -> f64 {
         if let Some(rows) = self.rows.get(&mask) {
             return *rows;
@@ -305,7 +310,8 @@ impl<'g> Search<'g> {
         rows
     }
 
-    /// Rows of the join of a set by its classes of equal columns alone: of all nodes but the last, times that node's.
+    /// Estimates the row count of a set from its equivalence classes alone, by joining its last node to the
+    /// others.
     fn inner_rows_of(&mut self, mask: Mask) -> f64 {
         if mask == 0 {
             return 1.0;
@@ -320,12 +326,13 @@ impl<'g> Search<'g> {
         rows
     }
 
-    /// What part of the pairs of rows of a node and of those before it agrees in their common classes.
+    /// Estimates the selectivity of joining a node to the nodes in `have` on their common equivalence
+    /// classes.
     fn class_part(&self, have: Mask, place: usize) -> f64 {
-        // By partner: pairs of columns with it count together, as one key.
+        // Group the column pairs by partner node, so that they count as one composite key.
         let mut by_partner: Vec<(usize, Vec<(ColumnId, ColumnId)>)> = Vec::new();
         for (class, own) in &self.classes[place] {
-            // The partner with most values: the others are as few already.
+            // Use the partner with the highest NDV; the earlier joins have already applied the others.
             let partners = self.members[*class].iter().filter(|(owner, ..)| have & (1 << owner) != 0);
             let Some((owner, other, _)) = partners.max_by(|a, b| a.2.total_cmp(&b.2)) else { continue };
             match by_partner.iter_mut().find(|(known, _)| known == owner) {
@@ -352,13 +359,13 @@ fn is_connected(all: Mask, adjacent: &[Mask]) -> bool {
     }
 }
 
-/// Of an equality of expressions: as of a key of the largest table.
+/// Estimates the selectivity of an equality of expressions as if it were on a key of the largest table.
 fn equality_part(graph: &JoinGraph, of: Mask) -> f64 {
     let rows = places(of).map(|place| graph.nodes[place].rows).fold(1.0, f64::max);
     1.0 / rows
 }
 
-/// By what the right side of an outer, semi or anti join multiplies the rows.
+/// Returns the factor by which the right side of an outer, semi or anti join multiplies the row count.
 fn hanging_part<'g>(graph: &'g JoinGraph, node: &'g Node, estimates: &Estimates<'g>) -> f64 {
     let Some(left) = places(node.requires).next().map(|place| &graph.nodes[place].plan) else { return 1.0 };
     match node.kind {
@@ -410,7 +417,7 @@ fn join(
     filtered(LogicalPlan::Join(join), above)
 }
 
-/// As written: the nodes one after the other. For sets that the search could not put together.
+/// Joins the nodes in written order. This is the fallback for sets for which the search found no tree.
 fn unordered(mask: Mask, first: Node, graph: &JoinGraph, nodes: &mut [Option<Node>]) -> LogicalPlan {
     let mut have: Mask = mask & mask.wrapping_neg();
     let mut plan = first.plan;

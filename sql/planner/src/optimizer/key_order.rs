@@ -1,5 +1,4 @@
-//! Rows come in the order of the key that they are read by. Where that is what they are grouped or joined by, nothing has to be kept in
-//! memory: stream aggregation and merge join.
+//! Uses the key order of scans for stream aggregation and merge joins, which need no hash table.
 
 use rutile_expr::types::field_type::Family;
 use rutile_expr::{Expr, MysqlType};
@@ -8,7 +7,7 @@ use crate::plan::logical::JoinKind;
 use crate::plan::physical::{HashJoin, PhysicalNode, PhysicalPlan, TableAccess};
 use rutile_catalog::model::{HandleKind, IndexInfo};
 
-/// Lets rows of one group be neighbours, if they can be read so.
+/// Makes `input` keep its order if that makes the rows of each group adjacent. Returns whether it does.
 pub fn group(input: &mut PhysicalPlan, keys: &[Expr]) -> bool {
     let order = order_of(input);
     let is_key = |place: &usize| keys.iter().any(|key| column(key) == Some(*place));
@@ -19,7 +18,7 @@ pub fn group(input: &mut PhysicalPlan, keys: &[Expr]) -> bool {
     can
 }
 
-/// Makes a merge join of a hash join, if both sides can be read in the order of all that they are joined on.
+/// Converts a hash join to a merge join if both sides can be read in the order of all join keys.
 pub fn merge(join: &mut HashJoin) {
     if join.null_equal || matches!(join.kind, JoinKind::Mark | JoinKind::NullAwareAnti) {
         return;
@@ -39,7 +38,7 @@ fn column(expr: &Expr) -> Option<usize> {
     if let Expr::Column { index, .. } = expr { Some(*index) } else { None }
 }
 
-/// The places of the columns by which a plan's rows ascend, once it keeps their order.
+/// Returns the positions of the columns by which a plan's rows ascend if it keeps its order.
 fn order_of(plan: &PhysicalPlan) -> Vec<usize> {
     let through = |input: &PhysicalPlan, exprs: &[Expr]| {
         let place = |below| exprs.iter().position(|expr| column(expr) == Some(below));
@@ -62,21 +61,22 @@ fn order_of(plan: &PhysicalPlan) -> Vec<usize> {
     }
 }
 
-/// The offsets of an index's first columns that are in it as a whole, ascending.
+/// Returns the offsets of an index's leading columns that are ascending and not prefixes.
 fn ascending(index: &IndexInfo) -> impl Iterator<Item = usize> {
     let whole = index.columns.iter().take_while(|part| part.prefix.is_none() && !part.desc && !part.multi);
     whole.map(|part| part.offset)
 }
 
-/// Where the first of a key's columns are among those that are read.
+/// Returns the output positions of a key's leading columns, as far as they are read and in order.
 fn places(access: &TableAccess, offsets: impl Iterator<Item = usize>) -> Vec<usize> {
     let place = |offset: usize| {
         let ty = &access.table.columns[offset].ty;
-        // A session's clock may go backwards, and zeros have signs.
+        // Local TIMESTAMP values can go backwards (daylight saving time), and floating-point zeros are
+        // signed.
         let is_in_order = ty.tp != MysqlType::Timestamp && ty.family() != Family::Double;
         access.offsets.iter().position(|read| *read == offset).filter(|_| is_in_order)
     };
-    // Partitions would have to be merged.
+    // A partitioned table has no global order without merging its partitions.
     if access.table.partitioning.is_some() { Vec::new() } else { offsets.map_while(place).collect() }
 }
 

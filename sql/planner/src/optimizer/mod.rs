@@ -1,13 +1,21 @@
-//! Logical to physical plan.
+//! The query optimizer: turns a logical plan into a physical plan. It is pure and does no I/O.
 //!
-//! Rules rewrite the logical tree: common table expressions are written out or computed once ([`rules::ctes`]), subqueries that depend on
-//! the row become joins ([`rules::decorrelate`]), ORs give away what all their alternatives say ([`rules::factor_or`]), constants spread
-//! over equalities ([`rules::propagate`]), conditions go down to where their columns come from ([`rules::push_down`]), what an index holds computed is not computed again
-//! ([`rules::computed_keys`]), joins are put in the cheapest order ([`join_order`], by the estimates of [`cardinality`]), the
-//! greatest and least values come from a key's ends ([`rules::extreme`]), columns nobody reads are dropped
-//! ([`rules::prune_columns`]), DISTINCT goes where rows are different already ([`rules::drop_distinct`]), limits go down
-//! ([`rules::push_topn`], [`rules::push_limit`]). Then [`physical`] picks operators, and [`access_path`] how each table is read;
-//! [`push_to_stores`] lets the stores do what they can, and [`key_sets`] tells them what joins will look for. All of it is pure.
+//! The logical rewrite rules run in this order:
+//!
+//! 1. `rules::ctes`: inline or materialize common table expressions.
+//! 2. `rules::decorrelate`: turn correlated subqueries into joins.
+//! 3. `rules::factor_or`: extract common conjuncts from disjunctions.
+//! 4. `rules::propagate`: propagate constants through equalities.
+//! 5. `rules::push_down`: push predicates down.
+//! 6. `rules::generated_columns`: substitute indexed generated columns for their expressions.
+//! 7. `rules::drop_distinct`: remove DISTINCT where rows are already unique.
+//! 8. `join_order`: reorder joins by cost, using the estimates of `cardinality`.
+//! 9. `rules::min_max`: answer MIN and MAX from the ends of an index.
+//! 10. `rules::prune_columns`: remove unused columns.
+//! 11. `rules::push_topn` and `rules::push_limit`: push limits down.
+//!
+//! Then `physical` chooses operators and `access_path` chooses how each table is read. Finally `coprocessor`
+//! pushes operators down to the stores, and `runtime_filters` adds join filters to their scans.
 
 pub mod access_path;
 pub mod cardinality;
@@ -34,7 +42,11 @@ use crate::plan::logical::{Bound, LogicalPlan, LogicalStatement};
 use crate::plan::{CtePlan, PhysicalPlan, Plan, PlanBody, SubqueryPlan};
 use rutile_error::{Error, Result};
 
-/// Optimizes a bound statement; stops when that is cancelled.
+/// Optimizes a bound statement.
+///
+/// # Errors
+///
+/// Fails with `QueryInterrupted` if `cancel` fires, or if the plan needs an unsupported operator.
 pub fn optimize(mut bound: Bound, eval: &EvalContext, cancel: &CancellationToken) -> Result<Plan> {
     rules::ctes::write_out(&mut bound)?;
     let mut optimizer = Optimizer { eval, cancel, next_slot: bound.next_slot, cte_rows: Vec::new() };
@@ -72,13 +84,13 @@ pub fn optimize(mut bound: Bound, eval: &EvalContext, cancel: &CancellationToken
     Ok(Plan { body, ctes, counted_limit, subqueries, params, cacheable, bound: false, uses, locks })
 }
 
-/// What the plans of one statement are optimized with.
+/// State shared by all plans of one statement during optimization.
 struct Optimizer<'a> {
     eval: &'a EvalContext,
     cancel: &'a CancellationToken,
-    /// For the parameters of subqueries that are run by row.
+    /// The next free parameter slot, for correlated subqueries and runtime filters.
     next_slot: usize,
-    /// Estimated, of the common table expressions that are computed once.
+    /// Estimated row count of each materialized common table expression.
     cte_rows: Vec<f64>,
 }
 
@@ -89,7 +101,7 @@ impl Optimizer<'_> {
         Ok(plan)
     }
 
-    /// The rules, in order.
+    /// Applies the rewrite rules in order.
     fn rewrite(&mut self, mut plan: LogicalPlan) -> Result<LogicalPlan> {
         rules::ctes::estimate_readings(&mut plan, &self.cte_rows);
         let (eval, cancel) = (self.eval, self.cancel);

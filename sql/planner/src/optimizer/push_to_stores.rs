@@ -1,9 +1,9 @@
-//! Lets the stores do what they can of a plan: filter, compute, group and find the first rows where the rows are, so that few of
-//! them travel.
+//! Coprocessor pushdown: runs filters, projections, aggregates and limits in the stores, so that fewer rows
+//! cross the network.
 //!
-//! A reader that looks at many rows is put under a [`Gather`]; what stands above and can be evaluated in a store goes below it:
-//! conditions and computed columns as they are, grouping as a partial stage, an order with a limit and a limit as a share of each
-//! region. Readers of few rows stay as they are: a plan's way to a store and back costs more than their rows do.
+//! A reader that scans many rows is put under a `Gather`. Operators above it that a store can evaluate move
+//! below it: filters and projections unchanged, aggregates as a partial stage, and TopN and limits per
+//! region. Readers of few rows are left alone, as a coprocessor request would cost more than it saves.
 
 use std::sync::Arc;
 
@@ -14,26 +14,26 @@ use crate::plan::logical::{LimitClause, SortKey};
 use crate::plan::physical::{AggregateNode, Gather, Lookup, PhysicalNode, PhysicalPlan, Stage};
 use rutile_catalog::model::HandleKind;
 
-/// Rows that a store sorts out from all of its own.
+/// Maximum limit of a TopN in a store.
 const HEAP_ROWS_MAX: u64 = 16_384;
-/// Characters of texts that stores compute.
+/// Maximum length, in characters, of a string that a store computes.
 const COMPUTED_LENGTH_MAX: u32 = 1 << 16;
-/// Readers of fewer rows stay.
+/// Minimum number of scanned rows for pushdown.
 const SCANNED_ROWS_MIN: f64 = 500.0;
 
-/// The plan with everything below gathers that can be there.
+/// Pushes all eligible operators of a plan down to the stores.
 pub fn push(plan: PhysicalPlan) -> PhysicalPlan {
     push_side(plan, false)
 }
 
-/// `looks_up`: the plan is the inner side of an index join.
+/// Implements `push`. `is_lookup` is true if the plan is the inner side of an index join.
 fn push_side(plan: PhysicalPlan, looks_up: bool) -> PhysicalPlan {
     let PhysicalPlan { node, schema, rows } = plan;
     let whole = |node: PhysicalNode| PhysicalPlan { node, schema: schema.clone(), rows };
     let boxed = |plan: Box<PhysicalPlan>| Box::new(push_side(*plan, looks_up));
     match node {
         PhysicalNode::TableReader(reader) => {
-            // Rows of whole keys are read by these.
+            // Lookups by a complete handle use batch gets instead.
             let points = looks_up && !matches!(reader.access.table.handle, HandleKind::Common);
             let many = (looks_up || reader.scanned >= SCANNED_ROWS_MIN) && !points && all(&reader.filter);
             let gather = Gathered { keep_order: reader.keep_order, looks_up };
@@ -97,7 +97,7 @@ fn push_side(plan: PhysicalPlan, looks_up: bool) -> PhysicalPlan {
     }
 }
 
-/// Whether a computed text may be so long that it is better made where it is needed.
+/// Returns whether a computed string may be so long that it is better computed in the SQL server.
 fn may_be_long(expr: &Expr) -> bool {
     let ty = expr.field_type();
     !matches!(expr, Expr::Column { .. }) && ty.is_string() && ty.flen > COMPUTED_LENGTH_MAX
@@ -107,7 +107,7 @@ fn all(exprs: &[Expr]) -> bool {
     exprs.iter().all(can_run_in_store)
 }
 
-/// How a [`Gather`] reads.
+/// The options of a `Gather`.
 #[derive(Clone, Copy)]
 struct Gathered {
     keep_order: bool,
@@ -134,7 +134,8 @@ fn gathered(plan: PhysicalPlan, wanted: bool, how: Gathered) -> PhysicalPlan {
     PhysicalPlan { node: PhysicalNode::Gather(gather), schema, rows }
 }
 
-/// Whether more can be put on top of what is gathered: what a store has grouped, sorted or cut is a share only.
+/// Returns whether more operators can be pushed below a gather. They cannot follow an aggregate, sort or
+/// limit, whose per-region result is partial.
 fn takes_more(gather: &Gather) -> bool {
     match &gather.input.node {
         PhysicalNode::Filter { .. } | PhysicalNode::Project { .. } => true,
@@ -144,7 +145,7 @@ fn takes_more(gather: &Gather) -> bool {
     }
 }
 
-/// Puts a node below the gather that its input is, if it can be there.
+/// Builds a node over `input`. If `input` is a gather and `can_push` is true, the node goes below the gather.
 fn below(
     input: Box<PhysicalPlan>,
     can: bool,
@@ -223,7 +224,7 @@ fn limited(
     whole(PhysicalNode::Limit { input: Box::new(input), limit })
 }
 
-/// Whether a store can keep the first rows in memory while it looks for better ones.
+/// Returns whether a store can hold this many rows in its TopN heap.
 fn is_small(share: &LimitClause) -> bool {
     match &share.count {
         Some(Expr::Literal { value, .. }) => value.as_u64().is_some_and(|rows| rows <= HEAP_ROWS_MAX),
@@ -231,7 +232,8 @@ fn is_small(share: &LimitClause) -> bool {
     }
 }
 
-/// What each region has to give for a limit: the rows to be skipped, too. `None` where that is not known before the execution.
+/// Returns the limit for each region: the count plus the offset. Returns `None` if that is not known until
+/// execution.
 fn share_of(limit: &LimitClause) -> Option<LimitClause> {
     let count = limit.count.clone()?;
     let Some(offset) = &limit.offset else {

@@ -1,8 +1,9 @@
-//! Which conditions say what part of a key to visit.
+//! Extracts access conditions: the filters that determine which ranges of a key to scan.
 //!
-//! A condition qualifies when it compares the bare key column, under the column's own collation, with values that are constant
-//! during the execution. Values stay expressions: the executor turns them into key bytes, each time from that execution's
-//! parameters. A condition that the range expresses exactly needs no second test; the others stay as filters.
+//! A filter qualifies if it compares the bare key column, under the column's collation, with values that are
+//! constant during execution. The values remain expressions, and the executor encodes them as keys using each
+//! execution's parameters. A filter that the ranges express exactly is not evaluated again; the others remain
+//! as filters.
 
 use rutile_expr::types::field_type::Family;
 use rutile_expr::types::json;
@@ -14,38 +15,38 @@ use crate::plan::range::{AccessConditions, RangeExpr, RangeOp};
 use crate::plan::schema::ColumnId;
 use rutile_catalog::table::array_key::elements_of;
 
-/// A column of a key, as an access path sees it.
+/// One column of an index or handle.
 #[derive(Debug, Clone)]
 pub struct KeyColumn {
-    /// `None` when the query does not read the column at all, so that no condition is on it.
+    /// The column id, or `None` if the query does not read the column and so has no condition on it.
     pub id: Option<ColumnId>,
     pub ty: FieldType,
-    /// Only a prefix of the values is in the key.
+    /// Whether the key holds only a prefix of the value.
     pub prefix: bool,
-    /// The key begins with the greatest value.
+    /// Whether the column is in descending order.
     pub desc: bool,
-    /// The key has an entry for each element of the column's array, of type `ty`.
+    /// Whether this is a multi-valued key part, with one entry of type `ty` per array element.
     pub multi: bool,
 }
 
-/// What of a table's conditions a key can use.
+/// The result of matching a table's filters against a key.
 #[derive(Debug, Clone, Default)]
 pub struct Match {
     pub conditions: AccessConditions,
-    /// Columns fixed to single values by `=`: any one value each.
+    /// Number of columns that are fixed to a single value.
     pub points: usize,
-    /// Columns fixed to one of several values.
+    /// Number of columns that are restricted to a list of values.
     pub lists: usize,
     /// Whether the last condition column is a range.
     pub range: bool,
-    /// Filters (by place) that the ranges make superfluous.
+    /// Indexes of the filters that the ranges make redundant.
     pub exact: Vec<usize>,
-    /// Filters (by place) that the ranges come from.
+    /// Indexes of the filters that the ranges are derived from.
     pub used: Vec<usize>,
 }
 
-/// Ranges that lists on several columns of a key may combine to. `a IN (…) AND b IN (…) AND c IN (…)` multiplies: from the column
-/// on with which there would be more, conditions are tested on the rows instead.
+/// Maximum number of ranges from IN lists on several key columns, whose sizes multiply. From the column that
+/// would exceed it, conditions are evaluated as filters instead.
 const COMBINED_RANGES_MAX: usize = 10_000;
 
 /// Matches filters with the leading columns of a key.
@@ -77,7 +78,7 @@ pub fn match_key(columns: &[KeyColumn], filters: &[Expr]) -> Match {
         found.used.extend(used);
         found.exact.extend(all_said);
         found.conditions.columns.push(on_column);
-        // Behind a prefix of a value nothing is in order.
+        // After a range or a prefix column, the following key columns are not in order.
         match (point, list) {
             (true, _) if !column.prefix => found.points += 1,
             (_, true) if !column.prefix => found.lists += 1,
@@ -90,14 +91,14 @@ pub fn match_key(columns: &[KeyColumn], filters: &[Expr]) -> Match {
     found
 }
 
-/// Ranges of a column that conditions make together, at most.
+/// Returns an upper bound on the number of ranges that the conditions on one column produce.
 fn count_ranges(all: &[RangeExpr]) -> usize {
     let one = |condition: &RangeExpr| match condition {
         RangeExpr::In(list) => list.len(),
         RangeExpr::Or(alternatives) => alternatives.iter().map(|all| count_ranges(all)).sum(),
         RangeExpr::Cmp { .. } | RangeExpr::IsNull | RangeExpr::IsNotNull | RangeExpr::Like { .. } => 1,
     };
-    // Ranges of one condition, cut by those of another: each end of a range begins one at most.
+    // When range sets are intersected, each range boundary starts at most one new range.
     1 + all.iter().map(|condition| one(condition).saturating_sub(1)).sum::<usize>()
 }
 
@@ -115,7 +116,8 @@ fn is_list(condition: &RangeExpr) -> bool {
     }
 }
 
-/// The conditions a filter puts on a column, and whether they say all that the filter does.
+/// Returns the range conditions that a filter puts on a column, and whether they are equivalent to the
+/// filter.
 fn condition_on(filter: &Expr, id: ColumnId, column: &KeyColumn) -> Option<(Vec<RangeExpr>, bool)> {
     let Expr::Call(call) = filter else { return None };
     let is_column = |expr: &Expr| matches!(expr, Expr::Column { index, .. } if *index == id);
@@ -183,7 +185,8 @@ fn condition_on(filter: &Expr, id: ColumnId, column: &KeyColumn) -> Option<(Vec<
     }
 }
 
-/// What conditions on an array say of its elements: one that it must have, or several of which it must have one.
+/// Derives a condition for a multi-valued index: the array must contain one element, or at least one of
+/// several.
 fn elements_condition(
     call: &Call,
     is_column: impl Fn(&Expr) -> bool,
@@ -206,7 +209,8 @@ fn elements_condition(
             comparable.then(|| RangeExpr::Cmp { op: RangeOp::Eq, value: value.clone() })
         }
         ("json_contains", [array, document]) if is_column(array) => {
-            // Whatever has them all has the first; any array contains an empty one.
+            // An array that contains all elements contains the first. An empty document gives no condition,
+            // as every array contains it.
             let first = elements_of(&eval, &document_of(document)?, &column.ty)?.into_iter().next()?;
             Some(RangeExpr::Cmp { op: RangeOp::Eq, value: literal(first) })
         }
@@ -218,7 +222,7 @@ fn elements_condition(
     }
 }
 
-/// The document that a constant is.
+/// Returns the JSON document that a literal represents.
 fn document_of(expr: &Expr) -> Option<Json> {
     match expr {
         Expr::Literal { value: Datum::String(text), .. } => json::parse(text).ok(),
@@ -251,7 +255,8 @@ fn flip(op: RangeOp) -> RangeOp {
     }
 }
 
-/// Whether a value can bound a range of the column: `Some(true)` when the range then says exactly what the comparison does.
+/// Returns `None` if `value` cannot bound a range of the column, and `Some(true)` if the range is equivalent
+/// to the comparison.
 fn usable(value: &Expr, call: &Call, column: &KeyColumn) -> Option<bool> {
     if !value.is_constant() {
         return None;
@@ -262,7 +267,7 @@ fn usable(value: &Expr, call: &Call, column: &KeyColumn) -> Option<bool> {
     comparable(value, call, column).then_some(true)
 }
 
-/// The other side of an equality with a key column, when its values can be looked up in the key.
+/// Returns the other side of an equality with a key column, if its values can be looked up in the key.
 pub fn lookup_value<'e>(condition: &'e Expr, column: &KeyColumn) -> Option<&'e Expr> {
     let (id, Expr::Call(call)) = (column.id?, condition) else { return None };
     let ("=", [left, right]) = (call.func.name, call.args.as_slice()) else { return None };
@@ -275,9 +280,10 @@ pub fn lookup_value<'e>(condition: &'e Expr, column: &KeyColumn) -> Option<&'e E
     (!value.columns().contains(&id) && comparable(value, call, column)).then_some(value)
 }
 
-/// Whether values of an expression have their place among a column's.
+/// Returns whether `value` is compared with the column in the column's key order.
 fn comparable(value: &Expr, call: &Call, column: &KeyColumn) -> bool {
-    // A TIMESTAMP is kept in UTC and values come in the session's zone; YEAR and BIT have conversions of their own.
+    // TIMESTAMP is stored in UTC while values are in the session's time zone. YEAR and BIT have their own
+    // conversions.
     if matches!(column.ty.tp, MysqlType::Timestamp | MysqlType::Year | MysqlType::Bit) {
         return false;
     }

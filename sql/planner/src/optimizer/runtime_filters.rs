@@ -1,9 +1,9 @@
-//! What one side of a hash join has is told to the stores that scan the other side.
+//! Runtime filters: passes the build side's keys of a hash join to the stores that scan the probe side.
 //!
-//! The side that is kept in memory is complete before the first row of the other side is read. A set of its keys
-//! ([`rutile_expr::func::compare::runtime_filter`]) becomes the value of a parameter, and the scan below the other side drops the rows whose keys are
-//! not in it: they are not decoded whole, not sent, and not looked for. The test goes down to the scan through whatever leaves the
-//! key and the rows with it as they are.
+//! The build side is complete before the first probe row is read. The set of its keys becomes the value of a
+//! parameter, and the probe side's scan drops rows whose keys are not in the set before they are fully
+//! decoded, sent or probed. The filter is pushed down to the scan through all operators that preserve the key
+//! and its rows.
 
 use rutile_expr::Expr;
 use rutile_expr::func::compare::runtime_filter;
@@ -14,10 +14,11 @@ use rutile_expr::store_plan::can_run_in_store;
 use crate::plan::logical::JoinKind;
 use crate::plan::physical::{HashJoin, PhysicalNode, PhysicalPlan};
 
-/// A join that leaves a larger part of the rows than this is not worth a test of each.
+/// Maximum join selectivity for a runtime filter. Above it, testing every row costs more than it saves.
 const PART_LEFT_MAX: f64 = 0.8;
 
-/// Adds such tests to all joins of a plan. Their parameters are numbered from `next_slot`.
+/// Adds runtime filters to all eligible hash joins of a plan. Their parameter slots are allocated from
+/// `next_slot`.
 pub fn add(plan: &mut PhysicalPlan, next_slot: &mut usize) {
     let rows = plan.rows;
     if let PhysicalNode::HashJoin(join) = &mut plan.node
@@ -39,7 +40,8 @@ pub fn add(plan: &mut PhysicalPlan, next_slot: &mut usize) {
     plan.inputs_mut().into_iter().for_each(|input| add(input, next_slot));
 }
 
-/// Tests `key`, an expression over the plan's output, in the scan below. False where that cannot be.
+/// Pushes a filter on `key`, an expression over the plan's output, down to the scan. Returns false if that is
+/// not possible.
 fn test(plan: &mut PhysicalPlan, key: Expr, slot: usize) -> bool {
     match &mut plan.node {
         PhysicalNode::Gather(gather) => in_store(&mut gather.input, key, slot),
@@ -78,7 +80,7 @@ fn test(plan: &mut PhysicalPlan, key: Expr, slot: usize) -> bool {
     }
 }
 
-/// The same below what a store runs.
+/// Like `push_filter`, for the part of the plan that runs in the stores.
 fn in_store(plan: &mut PhysicalPlan, key: Expr, slot: usize) -> bool {
     let (filter, limit) = match &mut plan.node {
         PhysicalNode::Filter { input, .. } => return in_store(input, key, slot),
@@ -98,7 +100,7 @@ fn in_store(plan: &mut PhysicalPlan, key: Expr, slot: usize) -> bool {
     can
 }
 
-/// An expression over the output of a projection as one over its input.
+/// Rewrites an expression over a projection's output in terms of its input.
 fn through(key: Expr, exprs: &[Expr]) -> Option<Expr> {
     let known = key.columns().iter().all(|column| *column < exprs.len());
     let below = |part: Expr| match &part {
@@ -109,7 +111,7 @@ fn through(key: Expr, exprs: &[Expr]) -> Option<Expr> {
 }
 
 impl HashJoin {
-    /// Whether of the side that is not kept only rows with a partner come out.
+    /// Returns whether probe rows without a match are discarded.
     pub fn reads_for_partners_only(&self) -> bool {
         match self.kind {
             JoinKind::Inner | JoinKind::Semi => true,

@@ -1,5 +1,8 @@
-//! Plans that change rows. Positions in expressions are stated per field; `offset` always means an index into `TableInfo::columns`.
-//! Each plan is generic in its reader: logical out of the binder, physical out of the optimizer.
+//! Plans of DML statements.
+//!
+//! Each plan is generic over its reader, which is logical after binding and physical after optimization. Each
+//! field documents what the column indexes in its expressions mean; `offset` is always an index into
+//! `TableInfo::columns`.
 
 use std::sync::Arc;
 
@@ -10,24 +13,24 @@ use super::physical::PhysicalPlan;
 use rutile_catalog::model::TableInfo;
 use rutile_error::Result;
 
-/// What rows are inserted into: a table, or a view of it.
+/// The target of an insert: a table, possibly accessed through a view.
 #[derive(Debug, Clone)]
 pub struct InsertTarget<P = PhysicalPlan> {
     pub db: String,
     pub table: Arc<TableInfo>,
-    /// The name it has in the statement.
+    /// The target's name in the statement.
     pub name: String,
     pub columns: Vec<TargetColumn>,
     pub view: Option<InsertView<P>>,
 }
 
-/// A column by the name it has in a statement.
+/// A target column under its name in the statement.
 #[derive(Debug, Clone)]
 pub struct TargetColumn {
     pub name: String,
-    /// Of the table's column.
+    /// Offset of the column in the base table.
     pub offset: usize,
-    /// A statement without a list of columns means it.
+    /// Whether a statement without a column list includes this column.
     pub listed: bool,
 }
 
@@ -36,14 +39,18 @@ pub struct TargetColumn {
 pub struct InsertView<P = PhysicalPlan> {
     /// `db.view`
     pub name: String,
-    /// What new rows must meet: conditions over the table's row.
+    /// Conditions over the table's row that new rows must satisfy.
     pub checks: Vec<RowCheck<P>>,
-    /// See [`super::TableUse::definer`].
+    /// The view definer whose privileges apply; see `TableUse::definer`.
     pub definer: Option<super::Definer>,
 }
 
 impl<P> InsertView<P> {
-    /// The same with plans made of the subqueries' plans.
+    /// Converts the subquery plans of the checks with `plan`.
+    ///
+    /// # Errors
+    ///
+    /// Returns the first error from `plan`.
     pub fn planned<Q>(self, plan: &mut dyn FnMut(P) -> Result<Q>) -> Result<InsertView<Q>> {
         let InsertView { name, checks, definer } = self;
         let checks = checks.into_iter().map(|check| check.planned(&|place| place, plan));
@@ -52,7 +59,7 @@ impl<P> InsertView<P> {
 }
 
 impl<P> InsertTarget<P> {
-    /// The table itself.
+    /// Creates a target for inserting directly into `table`.
     pub fn of_table(db: String, table: Arc<TableInfo>) -> Self {
         let column = |(offset, column): (usize, &rutile_catalog::model::ColumnInfo)| TargetColumn {
             name: column.name.clone(),
@@ -69,7 +76,7 @@ impl<P> InsertTarget<P> {
         Some(self.columns.iter().find(|column| column.name.to_lowercase() == lower)?.offset)
     }
 
-    /// The columns that a statement without a list means.
+    /// Returns the offsets of the columns used when the statement has no column list.
     pub fn listed(&self) -> impl Iterator<Item = usize> {
         self.columns.iter().filter(|column| column.listed).map(|column| column.offset)
     }
@@ -78,7 +85,7 @@ impl<P> InsertTarget<P> {
 /// A condition of a view WITH CHECK OPTION.
 #[derive(Debug, Clone)]
 pub struct RowCheck<P = PhysicalPlan> {
-    /// Over the row's columns and the values of the subqueries.
+    /// An expression over the row's columns and the subquery results.
     pub condition: Expr,
     pub subqueries: Vec<RowSubquery<P>>,
 }
@@ -88,20 +95,24 @@ pub struct RowCheck<P = PhysicalPlan> {
 pub struct RowSubquery<P = PhysicalPlan> {
     pub plan: P,
     pub kind: SubqueryKind,
-    /// The parameter that gets its value.
+    /// The parameter slot that receives the result.
     pub slot: usize,
-    /// The row's columns that it depends on, and the parameters that get them.
+    /// The correlated columns of the row, each with the parameter slot that receives it.
     pub bindings: Vec<(usize, usize)>,
 }
 
 impl<P> RowCheck<P> {
-    /// The columns it reads.
+    /// Returns the columns that the check reads.
     pub fn columns(&self) -> Vec<usize> {
         let bound = self.subqueries.iter().flat_map(|subquery| &subquery.bindings).map(|(column, _)| *column);
         self.condition.columns().into_iter().chain(bound).collect()
     }
 
-    /// The same with columns at other places, and with plans made of the subqueries' plans.
+    /// Remaps the columns with `map_column` and converts the subquery plans with `plan`.
+    ///
+    /// # Errors
+    ///
+    /// Returns the first error from `plan`.
     pub fn planned<Q>(
         self,
         place: &dyn Fn(usize) -> usize,
@@ -116,14 +127,14 @@ impl<P> RowCheck<P> {
     }
 }
 
-/// What rows must meet that are changed through a view.
+/// A check on rows that are updated through a view.
 #[derive(Debug, Clone)]
 pub struct ViewCheck<P = PhysicalPlan> {
     /// `db.view`
     pub view: String,
-    /// Over the reader's output, as assignments are.
+    /// The check, over the reader's output like the assignments.
     pub check: RowCheck<P>,
-    /// The targets whose changed rows it judges.
+    /// Indexes of the targets whose updated rows are checked.
     pub targets: Vec<usize>,
 }
 
@@ -132,7 +143,8 @@ pub struct ViewCheck<P = PhysicalPlan> {
 pub struct InsertPlan<P = PhysicalPlan> {
     pub db: String,
     pub table: Arc<TableInfo>,
-    /// Offsets of the columns the source gives, in the source's order. The other columns take their defaults.
+    /// Offsets of the columns that the source provides, in source order. The other columns take their
+    /// defaults.
     pub columns: Vec<usize>,
     pub source: InsertSource<P>,
     /// Expression defaults: offset of the column, and the expression over the new row (`Expr::Column(offset)`).
@@ -142,11 +154,12 @@ pub struct InsertPlan<P = PhysicalPlan> {
     pub on_duplicate: Vec<Assignment>,
     pub ignore: bool,
     pub replace: bool,
-    /// The partitions that the statement names.
+    /// The partitions named in the statement's PARTITION clause.
     pub partitions: Option<Arc<[usize]>>,
     pub view: Option<InsertView<P>>,
 }
 
+/// The rows that an INSERT writes.
 #[derive(Debug, Clone)]
 pub enum InsertSource<P = PhysicalPlan> {
     Values(Vec<Vec<InsertValue>>),
@@ -154,18 +167,20 @@ pub enum InsertSource<P = PhysicalPlan> {
     Query(Box<P>),
 }
 
+/// A value to insert or assign.
 #[derive(Debug, Clone)]
 pub enum InsertValue {
-    /// `Expr::Column(offset)` reads what the row has so far: defaults, then what was assigned to its left. Not yet cast to the column.
+    /// An expression, not yet cast to the column's type. `Expr::Column(offset)` reads the row built so far:
+    /// defaults, overwritten by the values to its left.
     Expr(Expr),
-    /// `DEFAULT`, or nothing in `VALUES ()`.
+    /// `DEFAULT`, or an omitted value in `VALUES ()`.
     Default,
 }
 
 /// `column = expr`.
 #[derive(Debug, Clone)]
 pub struct Assignment {
-    /// Which of the plan's targets; 0 for INSERT.
+    /// Index into the plan's targets; 0 for INSERT.
     pub target: usize,
     /// Offset of the column within the target's table.
     pub column: usize,
@@ -173,7 +188,7 @@ pub struct Assignment {
     pub value: InsertValue,
 }
 
-/// A table whose rows an UPDATE or DELETE changes, and where its row stands in the reader's output.
+/// A table that UPDATE or DELETE modifies, and the position of its row in the reader's output.
 #[derive(Debug, Clone)]
 pub struct DmlTarget {
     pub db: String,
@@ -181,9 +196,9 @@ pub struct DmlTarget {
     /// `table.columns[i]` is column `first_column + i` of the reader's output, for all columns of the table; the row's key
     /// follows, NULL where an outer join found no row.
     pub first_column: usize,
-    /// The partitions that the statement names.
+    /// The partitions named in the statement's PARTITION clause.
     pub partitions: Option<Arc<[usize]>>,
-    /// See [`super::TableUse::definer`].
+    /// The view definer whose privileges apply; see `TableUse::definer`.
     pub definer: Option<super::Definer>,
 }
 
@@ -193,8 +208,8 @@ pub struct UpdatePlan<P = PhysicalPlan> {
     /// Finds the rows to change, with every column of the targets and the rows' keys.
     pub reader: P,
     pub targets: Vec<DmlTarget>,
-    /// In the order written: an expression sees what an assignment to its left has stored. Columns are the reader's output positions
-    /// (column ids while `P` is logical).
+    /// The assignments in statement order; each sees the results of those to its left. Column indexes are
+    /// positions in the reader's output (column ids while `P` is logical).
     pub assignments: Vec<Assignment>,
     pub checks: Vec<ViewCheck<P>>,
     pub ignore: bool,

@@ -1,4 +1,4 @@
-//! A plan as EXPLAIN describes it, node by node.
+//! Converts a plan to the tree of operator descriptions that EXPLAIN prints.
 
 use std::fmt::Write as _;
 
@@ -11,42 +11,44 @@ use super::range::{AccessConditions, RangeExpr, RangeOp};
 use super::{ApplyKind, Plan, PlanBody, SubqueryKind};
 use rutile_catalog::model::IndexInfo;
 
-/// What ANALYZE has measured of a node, all its runs together.
+/// Runtime statistics of one plan node for EXPLAIN ANALYZE, summed over all its executions.
 #[derive(Debug, Clone, Default)]
 pub struct Measured {
     pub rows: usize,
-    /// How often it ran.
+    /// Number of times the node was executed.
     pub loops: usize,
     pub first_ms: f64,
     pub last_ms: f64,
-    /// More about it.
+    /// Operator-specific execution details.
     pub text: String,
 }
 
+/// Looks up the runtime statistics of a plan node.
 pub type MeasureFn<'a> = &'a dyn Fn(&PhysicalPlan) -> Option<Measured>;
 
-/// The names of the partitions that a reader visits with the values of this execution; `None` if there are none, or nobody knows.
+/// Returns the names of the partitions that a reader accesses in this execution, or `None` if the table is
+/// not partitioned or they are unknown.
 pub type PartitionsFn<'a> = &'a dyn Fn(&TableAccess) -> Option<String>;
 
-/// A node of a plan as EXPLAIN shows it.
+/// One plan node as EXPLAIN shows it.
 #[derive(Debug)]
 pub struct Line {
     pub name: &'static str,
-    /// Within the plan, from 1, in the order of the lines.
+    /// One-based number of the node in output order.
     pub serial: usize,
-    /// Estimated; `None` for what has no rows of its own.
+    /// Estimated row count; `None` for nodes that are not operators.
     pub rows: Option<f64>,
-    /// As [`MeasureFn`] gives it.
+    /// Runtime statistics, for EXPLAIN ANALYZE.
     pub measured: Option<Measured>,
-    /// Who runs the node: the SQL server (`root`) or the stores (`store`).
+    /// The place where the node runs: the SQL server (`root`) or the stores (`store`).
     pub task: &'static str,
-    /// The table, and the index.
+    /// The access object: the table and index.
     pub object: String,
     pub info: String,
     pub inputs: Vec<Line>,
 }
 
-/// The plan as a tree, and after it those of its subqueries.
+/// Returns the tree of the main plan, followed by those of its CTEs and subqueries.
 pub fn describe(plan: &Plan, measure: MeasureFn<'_>, partitions: PartitionsFn<'_>) -> Vec<Line> {
     let mut lines = Lines { measure, partitions, serial: 0, task: "root" };
     let body = match &plan.body {
@@ -103,7 +105,7 @@ struct Lines<'a> {
 }
 
 impl Lines<'_> {
-    /// What is no operator, above the plan that it reads.
+    /// Describes a node that is not an operator (a DML statement, CTE or subquery) above its input plan.
     fn statement(
         &mut self,
         name: &'static str,
@@ -134,7 +136,7 @@ impl Lines<'_> {
     }
 }
 
-/// Name, access object and operator info of a node.
+/// Returns the name, access object and operator info of a node.
 fn facts(plan: &PhysicalPlan) -> (&'static str, String, String) {
     match &plan.node {
         PhysicalNode::PointGet(get) => (

@@ -1,4 +1,4 @@
-//! How EXPLAIN writes a plan down.
+//! Output formats of EXPLAIN.
 
 use std::fmt::Write as _;
 
@@ -11,24 +11,24 @@ use super::{ExplainPlan, PlanBody, query_block};
 /// `EXPLAIN FORMAT = …`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Format {
-    /// A row for each node.
+    /// One row per plan node.
     Row,
-    /// MySQL's: a row for each table.
+    /// MySQL's tabular format, with one row per table.
     Traditional,
-    /// The same without numbers after the names, as plans are compared.
+    /// Like `Row`, but without numbers after the operator names, for comparing plans.
     Brief,
-    /// MySQL's: one text, a line for each step.
+    /// MySQL's tree format: one text value with a line per iterator.
     Tree,
-    /// MySQL's: one document, in its first or second version.
+    /// MySQL's JSON format, version 1 or 2.
     Json(u8),
-    /// One document of the nodes.
+    /// TiDB's JSON format: one document of the plan nodes.
     Nodes,
     /// One graph for Graphviz's `dot`.
     Dot,
 }
 
 impl Format {
-    /// The format of a name in upper case.
+    /// Parses an upper-case format name.
     pub fn parse(name: &str) -> Option<Format> {
         Some(match name {
             "ROW" => Format::Row,
@@ -42,7 +42,7 @@ impl Format {
         })
     }
 
-    /// The column titles; `analyze`: with what was measured.
+    /// Returns the column titles; `analyze` adds the columns for runtime statistics.
     pub fn titles(self, analyze: bool) -> &'static [&'static str] {
         match (self, analyze) {
             (Format::Row | Format::Brief, false) => {
@@ -57,7 +57,7 @@ impl Format {
         }
     }
 
-    /// The rows of the answer, a cell for each of the titles.
+    /// Returns the result rows, with one cell per title.
     pub fn rows(
         self,
         explain: &ExplainPlan,
@@ -90,20 +90,20 @@ impl Format {
     }
 }
 
-/// A row for each node of a plan.
+/// Formats a plan with one row per node.
 pub fn node_rows(lines: &[Line], analyze: bool, numbered: bool) -> Vec<Vec<String>> {
     let mut table = Table { rows: Vec::new(), analyze, numbered };
     lines.iter().for_each(|line| table.add(line, "", ""));
     table.rows
 }
 
-/// The nodes of a plan as a document.
+/// Formats a plan as a `TIDB_JSON` document.
 pub fn nodes(lines: &[Line], analyze: bool) -> String {
     let all = Value::Array(lines.iter().map(|line| json(line, analyze)).collect());
     format!("{all:#}")
 }
 
-/// MySQL's document around the steps.
+/// Builds the top-level document of MySQL's JSON format, version 2.
 fn document(explain: &ExplainPlan, root: &Step) -> Value {
     let kind = match &explain.target.body {
         PlanBody::Query(_) | PlanBody::Explain(_) => "select",
@@ -128,7 +128,7 @@ fn estimate(line: &Line) -> String {
     line.rows.map_or_else(|| "N/A".to_owned(), |rows| format!("{rows:.2}"))
 }
 
-/// Rows and text of what was measured.
+/// Returns the actual row count and execution info of a node.
 fn actual(line: &Line) -> (String, &str) {
     match &line.measured {
         Some(measured) => (measured.rows.to_string(), &measured.text),
@@ -143,7 +143,7 @@ struct Table {
 }
 
 impl Table {
-    /// The line and those below it, with what leads to them.
+    /// Adds the rows for `line` and its descendants, with their tree-drawing prefixes.
     fn add(&mut self, line: &Line, branch: &str, indent: &str) {
         let id = if self.numbered { id(line) } else { line.name.to_owned() };
         let mut row = vec![format!("{branch}{id}"), estimate(line), line.task.into(), line.object.clone()];

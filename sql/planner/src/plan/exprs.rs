@@ -1,4 +1,5 @@
-//! Expressions of plans: comparing, replacing, and finding what a subquery takes from outside.
+//! Utilities for the expressions of logical plans: comparison, substitution, traversal and finding outer
+//! references.
 
 use std::collections::HashSet;
 
@@ -7,7 +8,7 @@ use rutile_expr::{Expr, Volatility};
 use super::logical::{LogicalPlan, Recursion};
 use super::schema::{ColumnId, OutputColumn};
 
-/// Whether two expressions compute the same: columns are compared by id alone.
+/// Returns whether two expressions compute the same value. Columns are compared by id only.
 pub fn same_expr(a: &Expr, b: &Expr) -> bool {
     match (a, b) {
         (Expr::Column { index: a, .. }, Expr::Column { index: b, .. }) => a == b,
@@ -25,7 +26,7 @@ pub fn same_expr(a: &Expr, b: &Expr) -> bool {
     }
 }
 
-/// Replaces each subexpression equal to one of `exprs` by the column of the same place.
+/// Replaces each subexpression equal to `exprs[i]` by a reference to `columns[i]`.
 pub fn replace(expr: &mut Expr, exprs: &[Expr], columns: &[OutputColumn]) {
     if let Some(place) = exprs.iter().position(|known| same_expr(known, expr)) {
         let column = &columns[place];
@@ -37,7 +38,7 @@ pub fn replace(expr: &mut Expr, exprs: &[Expr], columns: &[OutputColumn]) {
     }
 }
 
-/// Puts a value in the place of a column.
+/// Replaces references to column `id` by `value`.
 pub fn put_for(expr: &mut Expr, id: ColumnId, value: &Expr) {
     let whole = std::mem::replace(expr, Expr::null());
     *expr = whole.transform(&mut |part| match part {
@@ -81,7 +82,7 @@ pub fn for_each_expr(plan: &LogicalPlan, visit: &mut dyn FnMut(&Expr)) {
     }
 }
 
-/// As [`for_each_expr`], to change them.
+/// Like [`for_each_expr`], but with mutable access.
 pub fn for_each_expr_mut(plan: &mut LogicalPlan, visit: &mut dyn FnMut(&mut Expr)) {
     match plan {
         LogicalPlan::Scan(scan) => scan.filters.iter_mut().for_each(visit),
@@ -115,7 +116,7 @@ pub fn for_each_expr_mut(plan: &mut LogicalPlan, visit: &mut dyn FnMut(&mut Expr
     }
 }
 
-/// The inputs of a node.
+/// Returns the inputs of a node.
 pub fn children(plan: &LogicalPlan) -> Vec<&LogicalPlan> {
     match plan {
         LogicalPlan::Scan(_) | LogicalPlan::CteRead(_) | LogicalPlan::Values { .. } => Vec::new(),
@@ -137,7 +138,7 @@ pub fn children(plan: &LogicalPlan) -> Vec<&LogicalPlan> {
     }
 }
 
-/// The inputs of a node, to change them.
+/// Returns mutable references to the inputs of a node.
 pub fn children_mut(plan: &mut LogicalPlan) -> Vec<&mut LogicalPlan> {
     match plan {
         LogicalPlan::Scan(_) | LogicalPlan::CteRead(_) | LogicalPlan::Values { .. } => Vec::new(),
@@ -159,7 +160,7 @@ pub fn children_mut(plan: &mut LogicalPlan) -> Vec<&mut LogicalPlan> {
     }
 }
 
-/// Columns that a plan reads and nothing inside it computes: those of outer queries, each once.
+/// Returns the distinct outer references of a plan: columns that it reads but does not produce.
 pub fn free_columns(plan: &LogicalPlan) -> Vec<Expr> {
     let mut made = HashSet::new();
     collect_made(plan, &mut made);
@@ -190,7 +191,7 @@ fn collect_used(plan: &LogicalPlan, used: &mut dyn FnMut(&Expr, ColumnId)) {
     children(plan).into_iter().for_each(|child| collect_used(child, used));
 }
 
-/// Replaces outer columns by parameters, all through a plan.
+/// Replaces outer columns by parameters throughout a plan.
 pub fn bind_outer(plan: &mut LogicalPlan, slots: &[(ColumnId, usize)]) {
     for_all_exprs_mut(plan, &mut |expr| {
         let whole = std::mem::replace(expr, Expr::null());
@@ -204,19 +205,19 @@ pub fn bind_outer(plan: &mut LogicalPlan, slots: &[(ColumnId, usize)]) {
     });
 }
 
-/// Nodes of a plan.
+/// Returns the number of nodes in a plan.
 pub fn count_nodes(plan: &LogicalPlan) -> usize {
     1 + children(plan).into_iter().map(count_nodes).sum::<usize>()
 }
 
-/// Whether a plan computes something new each time it runs.
+/// Returns whether a plan has a volatile expression, so that its result may differ between runs.
 pub fn is_volatile(plan: &LogicalPlan) -> bool {
     let mut volatile = false;
     for_each_expr(plan, &mut |expr| volatile |= expr.volatility() == Volatility::Volatile);
     volatile || children(plan).into_iter().any(is_volatile)
 }
 
-/// Calls `visit` on every expression of a whole plan, to change them.
+/// Calls `visit` on every expression of a plan and its descendants, with mutable access.
 pub fn for_all_exprs_mut(plan: &mut LogicalPlan, visit: &mut dyn FnMut(&mut Expr)) {
     for_each_expr_mut(plan, visit);
     children_mut(plan).into_iter().for_each(|child| for_all_exprs_mut(child, visit));

@@ -1,4 +1,4 @@
-//! The binder's output: relational algebra over column ids (see [`ColumnId`]).
+//! Logical plans, the binder's output: relational algebra over column ids (see `ColumnId`).
 
 use std::sync::Arc;
 
@@ -31,7 +31,7 @@ pub enum LogicalPlan {
     },
     Join(Join),
     Aggregate(Aggregate),
-    /// One row of each set of equal rows.
+    /// Removes duplicate rows.
     Distinct {
         input: Box<LogicalPlan>,
     },
@@ -43,7 +43,7 @@ pub enum LogicalPlan {
         input: Box<LogicalPlan>,
         limit: LimitClause,
     },
-    /// Locks the rows that its input was made of: `FOR UPDATE`, `FOR SHARE`.
+    /// Locks the table rows that its input rows came from (`FOR UPDATE`, `FOR SHARE`).
     Lock {
         input: Box<LogicalPlan>,
         tables: Vec<LockedTable>,
@@ -61,11 +61,11 @@ pub enum LogicalPlan {
     Window(Window),
 }
 
-/// Window functions over the rows in one order.
+/// Window functions that share one partitioning and order.
 #[derive(Debug, Clone)]
 pub struct Window {
     pub input: Box<LogicalPlan>,
-    /// Columns of the input, as are the keys of `order_by`.
+    /// The partition keys. These and the keys of `order_by` are plain input columns.
     pub partition_by: Vec<Expr>,
     pub order_by: Vec<SortKey>,
     pub calls: Vec<WindowCall>,
@@ -74,14 +74,14 @@ pub struct Window {
 }
 
 impl Window {
-    /// The same functions over another input.
+    /// Replaces the input and recomputes the schema.
     pub fn over(self, input: LogicalPlan) -> Window {
         let calls = self.calls.iter().map(|call| call.output.clone());
         let schema = Schema::new(input.schema().columns.iter().cloned().chain(calls).collect());
         Window { input: Box::new(input), schema, ..self }
     }
 
-    /// The order in which it reads its input.
+    /// Returns the sort order that the input must have.
     pub fn order(&self) -> Vec<SortKey> {
         let partitions = self.partition_by.iter().map(|expr| SortKey { expr: expr.clone(), desc: false });
         partitions.chain(self.order_by.iter().cloned()).collect()
@@ -95,21 +95,21 @@ pub struct WindowCall {
     pub output: OutputColumn,
 }
 
-/// JSON_TABLE: behind each row of its input the rows of a document.
+/// JSON_TABLE: joins each input row with the rows extracted from a JSON document.
 #[derive(Debug, Clone)]
 pub struct JsonTable {
     /// One row of no columns, unless the document depends on a row.
     pub input: Box<LogicalPlan>,
     pub document: Expr,
     pub table: Arc<rutile_expr::json_table::Table>,
-    /// An input row whose document has no rows is kept, with NULLs.
+    /// Whether an input row whose document yields no rows is retained and padded with NULLs.
     pub optional: bool,
     /// The input's columns, then the document's.
     pub schema: SchemaRef,
 }
 
 impl JsonTable {
-    /// The same rows behind those of another input.
+    /// Replaces the input and recomputes the schema.
     pub fn over(self, input: LogicalPlan) -> JsonTable {
         let own = self.schema.len() - self.table.width();
         let own = self.schema.columns[own..].iter().cloned().map(|mut column| {
@@ -121,104 +121,109 @@ impl JsonTable {
     }
 }
 
-/// Reading a common table expression.
+/// A reference to a common table expression.
 #[derive(Debug, Clone)]
 pub struct CteRead {
     pub rows_of: CteRows,
     pub name: String,
-    /// Where each of `schema`'s columns stands among the expression's.
+    /// Position of each of `schema`'s columns in the CTE's output.
     pub places: Vec<usize>,
-    /// Each reading has column ids of its own; the first one those inside the expression.
+    /// The output columns. Each reference has its own column ids; the first one uses those of the CTE's plan.
     pub schema: SchemaRef,
-    /// The columns of outer queries that the expression depends on.
+    /// The outer query columns that the CTE depends on.
     pub outward: Vec<Expr>,
-    /// Estimated, once the expression has been optimized.
+    /// Estimated row count, set once the CTE has been optimized.
     pub rows: f64,
 }
 
-/// Which rows a [`CteRead`] reads.
+/// The rows that a [`LogicalCteRead`] reads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CteRows {
-    /// Those of an expression that is computed once: which of the statement's, see [`Bound::ctes`].
+    /// All rows of a materialized CTE, identified by its index in [`BoundStatement::ctes`].
     All(usize),
-    /// Within the steps of the [`Recursion`] of this number: what has come since the step last ran.
+    /// The new rows since the step last ran, inside a step of the [`LogicalRecursion`] with this number.
     New(usize),
 }
 
-/// A recursive common table expression: the rows of its seed, and what its steps make of new rows until there are none.
+/// A recursive common table expression: the seed's rows, plus the rows that the steps derive from new rows
+/// until there are no more.
 #[derive(Debug, Clone)]
 pub struct Recursion {
-    /// Unique in the statement.
+    /// An identifier that is unique in the statement.
     pub number: usize,
     pub seed: Box<LogicalPlan>,
     pub steps: Vec<LogicalPlan>,
-    /// A row that is there already is not new.
+    /// Whether duplicate rows are discarded (UNION DISTINCT).
     pub distinct: bool,
-    /// More rows are not computed.
+    /// The recursion stops when this limit is reached.
     pub limit: LimitClause,
-    /// All rows are converted to these columns, which are the seed's.
+    /// The seed's columns, to whose types all rows are converted.
     pub schema: SchemaRef,
 }
 
-/// Reading a stored or a virtual table.
+/// A scan of a stored or virtual table.
 #[derive(Debug, Clone)]
 pub struct Scan {
     pub db: String,
     pub alias: String,
     pub table: Arc<TableInfo>,
-    /// The columns read; `offsets[i]` is where `schema.columns[i]` stands in `table.columns`, [`ROW_KEY_OFFSET`] for the row's key.
+    /// The columns read: `offsets[i]` is the index of `schema.columns[i]` in `table.columns`, or
+    /// [`ROW_KEY_OFFSET`] for the row key.
     pub offsets: Vec<usize>,
     pub schema: SchemaRef,
-    /// Key columns that are computed, each with what it is computed from.
+    /// Indexed generated columns, each with its expression.
     pub computed: Vec<(ColumnId, Expr)>,
     /// Conditions pushed down to the table, ANDed.
     pub filters: Vec<Expr>,
-    /// How its rows are locked, by a [`LogicalPlan::Lock`] or the statement that changes them.
+    /// The lock that a [`LogicalPlan::Lock`] or the DML statement takes on the rows.
     pub lock: Option<LockClause>,
-    /// The newest committed data are read, not the transaction's snapshot.
+    /// Whether this is a current read, of the latest committed data rather than the transaction's snapshot.
     pub current: bool,
-    /// Of a table with partitions; conditions are found when it is known how the table is read.
+    /// Partition pruning state of a partitioned table. Its conditions are filled in when the access path is
+    /// chosen.
     pub partitions: Option<PartitionRead>,
-    /// A table of information_schema.
+    /// Whether this is an information_schema table.
     pub is_virtual: bool,
     pub hints: Vec<IndexHint>,
-    /// Rows wanted at most, in any order.
+    /// Maximum number of rows needed, in any order.
     pub limit: Option<LimitClause>,
-    /// How a hint wants it joined, where it is the inner side.
+    /// The join method that a hint requests when this table is the inner side.
     pub join_method: Option<JoinMethod>,
-    /// What is known of the table's values.
+    /// The table's statistics.
     pub stats: Arc<TableStats>,
-    /// See [`super::TableUse::definer`].
+    /// The view definer whose privileges apply; see `TableUse::definer`.
     pub definer: Option<super::Definer>,
 }
 
 impl Scan {
-    /// Where a column of the scan stands in the table.
+    /// Returns the table offset of one of the scan's columns.
     pub fn offset_of(&self, id: ColumnId) -> Option<usize> {
         let place = self.schema.position(id)?;
         self.offsets.get(place).copied().filter(|offset| *offset != ROW_KEY_OFFSET)
     }
 
-    /// What part of the table's rows passes these conditions; they may be about the scan's columns only.
+    /// Estimates the fraction of rows that pass `filters`, which may reference only the scan's columns.
     pub fn selectivity(&self, filters: &[Expr]) -> f64 {
         selectivity::of(&self.stats, &self.table, &|id| self.offset_of(id), filters)
     }
 
-    /// Rows that pass the scan's own conditions; at least 1.
+    /// Estimates the number of rows that pass the scan's filters; at least 1.
     pub fn rows(&self) -> f64 {
         (self.stats.rows * self.selectivity(&self.filters)).max(1.0)
     }
 
-    /// Different values of a column among all the table's rows; `None` if the scan does not read it.
+    /// Estimates a column's number of distinct values (NDV) in the table, or returns `None` if the scan does
+    /// not read it.
     pub fn ndv(&self, id: ColumnId) -> Option<f64> {
         Some(self.stats.ndv(&self.table, self.offset_of(id)?))
     }
 }
 
-/// `Scan::offsets` entry of the row's key, by which it is locked and changed: a binary string, no column of the table.
+/// The `offsets` entry of the row key, by which a row is locked and modified. The key is a binary string, not
+/// a table column.
 pub const ROW_KEY_OFFSET: usize = usize::MAX;
 
-/// What a column of rows' keys says of its width; a longer key is no error.
+/// Declared length of the row key column. Longer keys are allowed.
 const ROW_KEY_LEN_MAX: u32 = 3072;
 
 /// The type of the column at [`ROW_KEY_OFFSET`].
@@ -226,7 +231,7 @@ pub fn row_key_type() -> FieldType {
     FieldType::varchar(ROW_KEY_LEN_MAX, Collation::Binary)
 }
 
-/// `INL_JOIN(t)`, `HASH_JOIN(t)`.
+/// A join method requested by a hint such as `INL_JOIN(t)` or `HASH_JOIN(t)`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum JoinMethod {
     Index,
@@ -251,7 +256,8 @@ pub enum IndexHintKind {
 /// A table whose rows a [`LogicalPlan::Lock`] locks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LockedTable {
-    /// The column of the rows' keys: its id, in a physical plan its position. NULL where an outer join found no row.
+    /// The row key column: its id, or its position in a physical plan. The value is NULL where an outer join
+    /// found no match.
     pub key: ColumnId,
     pub clause: LockClause,
 }
@@ -263,14 +269,16 @@ pub struct LockClause {
     pub wait: LockWait,
 }
 
+/// The behavior of a locking read when a row is already locked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LockWait {
-    /// For `innodb_lock_wait_timeout`.
+    /// Waits for up to `innodb_lock_wait_timeout`.
     Default,
     NoWait,
     SkipLocked,
 }
 
+/// The type of a join.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum JoinKind {
     Inner,
@@ -282,22 +290,24 @@ pub enum JoinKind {
     Anti,
     /// `NOT IN`: nothing passes when the right side holds a NULL, nor does a left NULL unless the right side is empty.
     NullAwareAnti,
-    /// All left rows, each with a last column that is 1 where it has a match, else 0.
+    /// All left rows, each with an extra column that is 1 if it has a match and 0 otherwise.
     Mark,
 }
 
+/// A join of two inputs.
 #[derive(Debug, Clone)]
 pub struct Join {
     pub kind: JoinKind,
     pub left: Box<LogicalPlan>,
     pub right: Box<LogicalPlan>,
-    /// The ON clause, ANDed; the optimizer takes the equalities to hash out of it.
+    /// The conjuncts of the ON clause. The optimizer extracts the equi-join keys from them.
     pub filter: Vec<Expr>,
     pub schema: SchemaRef,
     /// `STRAIGHT_JOIN`: the left side is read first.
     pub straight: bool,
 }
 
+/// Grouping and aggregation.
 #[derive(Debug, Clone)]
 pub struct Aggregate {
     pub input: Box<LogicalPlan>,
@@ -310,7 +320,7 @@ pub struct Aggregate {
 /// One aggregate function of a query block.
 #[derive(Debug, Clone)]
 pub struct AggregateCall {
-    /// Lower case: `count`, `sum`, `first_row` (any value of the group), …
+    /// The function name in lower case, such as `count`, `sum` or `first_row` (any value of the group).
     pub name: String,
     /// Empty for `COUNT(*)`.
     pub args: Vec<Expr>,
@@ -323,7 +333,7 @@ pub struct AggregateCall {
 }
 
 impl AggregateCall {
-    /// The call as the expression library knows it.
+    /// Converts the call to the expression library's representation.
     pub fn resolvable(&self) -> agg::AggregateCall {
         let name = if self.name == "first_row" { "any_value" } else { &self.name };
         agg::AggregateCall {
@@ -335,13 +345,14 @@ impl AggregateCall {
         }
     }
 
-    /// A call without DISTINCT or an order.
+    /// Creates a call without DISTINCT or ORDER BY.
     pub fn new(name: &str, args: Vec<Expr>, output: OutputColumn) -> Self {
         let name = name.to_owned();
         AggregateCall { name, args, distinct: false, order_by: Vec::new(), separator: None, output }
     }
 }
 
+/// A sort expression and its direction.
 #[derive(Debug, Clone)]
 pub struct SortKey {
     pub expr: Expr,
@@ -355,13 +366,15 @@ pub struct LimitClause {
     pub count: Option<Expr>,
 }
 
+/// A correlated subquery or lateral join: `inner` is evaluated for each row of `outer`.
 #[derive(Debug, Clone)]
 pub struct Apply {
     pub outer: Box<LogicalPlan>,
     pub inner: Box<LogicalPlan>,
     pub kind: super::ApplyKind,
-    /// Once the optimizer has settled that it is run by row: outer columns the inner plan reads, each with the parameter slot that stands
-    /// for it there. Before, the inner plan has the columns themselves.
+    /// The outer columns that the inner plan reads, each with the parameter slot that replaces it. Empty
+    /// until the optimizer decides not to decorrelate; until then the inner plan references the columns
+    /// directly.
     pub bindings: Vec<(ColumnId, usize)>,
     /// The outer columns, then the subquery's value or the inner columns.
     pub schema: SchemaRef,
@@ -390,13 +403,13 @@ impl LogicalPlan {
         }
     }
 
-    /// One row without columns.
+    /// Returns a plan that produces one row with no columns.
     pub fn dual() -> Self {
         LogicalPlan::Values { rows: vec![Vec::new()], schema: Schema::empty() }
     }
 }
 
-/// An uncorrelated subquery: see [`super::SubqueryPlan`].
+/// An uncorrelated subquery; the logical form of `SubqueryPlan`.
 #[derive(Debug, Clone)]
 pub struct LogicalSubquery {
     pub kind: super::SubqueryKind,
@@ -413,7 +426,7 @@ pub enum LogicalStatement {
     Delete(super::dml::DeletePlan<LogicalPlan>),
 }
 
-/// A common table expression, which any number of [`CteRead`]s read.
+/// A common table expression, read by any number of [`LogicalCteRead`] nodes.
 #[derive(Debug, Clone)]
 pub struct LogicalCte {
     pub name: String,
@@ -424,17 +437,17 @@ pub struct LogicalCte {
 #[derive(Debug, Clone)]
 pub struct Bound {
     pub statement: LogicalStatement,
-    /// Each reads only such as come before it.
+    /// The common table expressions. Each references only earlier ones.
     pub ctes: Vec<LogicalCte>,
-    /// See [`super::Plan::counted_limit`].
+    /// See `Plan::found_rows_limit`.
     pub counted_limit: Option<LimitClause>,
     pub subqueries: Vec<LogicalSubquery>,
     /// One more than the highest column id.
     pub next_id: ColumnId,
-    /// The first parameter slot that is free.
+    /// The first unused parameter slot.
     pub next_slot: usize,
     pub params: Vec<FieldType>,
-    /// See [`super::Plan::cacheable`].
+    /// See `Plan::cacheable`.
     pub cacheable: bool,
     pub uses: Vec<super::TableUse>,
 }

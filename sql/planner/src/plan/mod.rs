@@ -1,4 +1,5 @@
-//! Plans as data: what the binder and the optimizer produce, the executor runs and EXPLAIN prints. No logic that reads or writes.
+//! Query plans: the data structures that the binder and optimizer produce, the executor runs and EXPLAIN
+//! prints. This module does no I/O.
 
 pub mod dml;
 pub mod explain;
@@ -32,37 +33,40 @@ use rutile_catalog::privilege::Privileges;
 pub struct Plan {
     pub body: PlanBody,
     pub ctes: Vec<CtePlan>,
-    /// The LIMIT of a query with SQL_CALC_FOUND_ROWS: applied to the result, of which all rows are counted.
+    /// The LIMIT of a query with SQL_CALC_FOUND_ROWS. It is applied to the result, so that all rows can be
+    /// counted.
     pub counted_limit: Option<logical::LimitClause>,
-    /// Run in this order before the body; each stores its value in a parameter slot the body's expressions read.
+    /// Uncorrelated subqueries, run in this order before the body. Each stores its value in a parameter slot.
     pub subqueries: Vec<SubqueryPlan>,
-    /// The types the parameters (`?`) had when it was made; the slots of `subqueries` follow them.
+    /// The parameter (`?`) types that the plan was built for. The slots of `subqueries` follow them.
     pub params: Vec<FieldType>,
-    /// False when the plan embeds something of this very execution (a folded `NOW()`, a user variable): it must not be cached.
+    /// False if the plan embeds a value of one execution, such as a folded `NOW()` or a user variable, and so
+    /// must not be cached.
     pub cacheable: bool,
-    /// It obeys the hints of a binding.
+    /// Whether the plan was built with the hints of a plan binding.
     pub bound: bool,
-    /// What it does with which tables, as it is written: the plan may do without some of them.
+    /// The table accesses of the statement as written, including tables that the optimizer eliminated.
     pub uses: Vec<TableUse>,
-    /// A query that locks rows after it has read them.
+    /// Whether this is a query that locks rows after reading them.
     pub locks: bool,
 }
 
-/// One thing a statement does with a table: what privileges are asked for, and which schema changes concern it.
+/// One access of a statement to a table. Used for privilege checks and to detect relevant schema changes.
 #[derive(Debug, Clone)]
 pub struct TableUse {
     pub action: TableAction,
     pub db: String,
     pub table: Arc<TableInfo>,
-    /// Offsets of the columns it is done with, ascending; none for `COUNT(*)` and DELETE.
+    /// Offsets of the accessed columns in ascending order; empty for `COUNT(*)` and DELETE.
     pub columns: Vec<usize>,
-    /// Who answers for it, if not the session's account.
+    /// The view definer whose privileges apply, or `None` for the session's account.
     pub definer: Option<Definer>,
 }
 
-/// User and host of the account a view was made by: what the view does is done in its name.
+/// User and host of a view's definer, with whose privileges the view runs.
 pub type Definer = Arc<(String, String)>;
 
+/// The kind of access to a table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TableAction {
     Select,
@@ -72,7 +76,7 @@ pub enum TableAction {
 }
 
 impl TableAction {
-    /// The privilege it needs.
+    /// Returns the privilege that this action requires.
     pub fn privilege(self) -> Privileges {
         match self {
             TableAction::Select => Privileges::SELECT,
@@ -83,6 +87,7 @@ impl TableAction {
     }
 }
 
+/// The statement-specific part of a plan.
 #[derive(Debug, Clone)]
 pub enum PlanBody {
     Query(PhysicalPlan),
@@ -97,7 +102,7 @@ pub enum PlanBody {
 pub struct ExplainPlan {
     pub analyze: bool,
     pub format: Format,
-    /// The statement as it was written.
+    /// The SQL text of the explained statement.
     pub text: String,
     pub target: Box<Plan>,
     pub schema: SchemaRef,
@@ -119,25 +124,27 @@ pub struct SubqueryPlan {
     pub slot: usize,
 }
 
+/// The way a subquery's rows are reduced to a value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SubqueryKind {
     /// The single value of at most one row (error 1242 for more), else NULL.
     Scalar,
-    /// 1 when there is a row, else 0.
+    /// 1 if there is a row, otherwise 0.
     Exists,
 }
 
-/// What becomes of the rows of a plan that runs once per row of another.
+/// The way an Apply combines the inner plan's rows with each outer row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ApplyKind {
-    /// They give one value, behind the outer row.
+    /// The inner rows yield one value, which is appended to the outer row.
     Value(SubqueryKind),
-    /// Each comes behind a copy of the outer row (`LATERAL`); `optional`: where there is none, NULLs do.
+    /// Each inner row is appended to a copy of the outer row (`LATERAL`). If `optional`, an outer row without
+    /// inner rows is padded with NULLs.
     Rows { optional: bool },
 }
 
 impl Plan {
-    /// Whether the plan serves these parameter values: they are of the kinds it was made for.
+    /// Returns whether these parameter values match the types that the plan was built for.
     pub fn accepts(&self, values: &[Datum]) -> bool {
         let fits = |(ty, value): (&FieldType, &Datum)| match value {
             Datum::Null => true,
@@ -153,7 +160,7 @@ impl Plan {
         self.params.len() == values.len() && self.params.iter().zip(values).all(fits)
     }
 
-    /// Whether some table is read from end to end, without a key and without a LIMIT.
+    /// Returns whether the plan has a full table scan without a LIMIT.
     pub fn reads_whole_table(&self) -> bool {
         match &self.body {
             PlanBody::Query(query) => query.reads_whole_table(),
@@ -166,17 +173,17 @@ impl Plan {
         }
     }
 
-    /// The tables it names, some maybe more than once.
+    /// Returns the tables that the statement references, possibly with duplicates.
     pub fn tables(&self) -> impl Iterator<Item = &Arc<TableInfo>> + Clone {
         self.uses.iter().map(|used| &used.table)
     }
 
-    /// The tables whose rows it changes.
+    /// Returns the tables that the statement modifies.
     pub fn changed_tables(&self) -> impl Iterator<Item = &Arc<TableInfo>> {
         self.uses.iter().filter(|used| used.action != TableAction::Select).map(|used| &used.table)
     }
 
-    /// The result set's columns; empty for statements that answer OK.
+    /// Returns the columns of the result set; empty for statements that return an OK packet.
     pub fn schema(&self) -> SchemaRef {
         match &self.body {
             PlanBody::Query(plan) => plan.schema.clone(),

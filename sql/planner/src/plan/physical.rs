@@ -1,5 +1,7 @@
-//! The optimizer's output: which operator and which access path. Expressions refer to columns by their position in the
-//! input batch. A physical plan holds no value of an execution, so a prepared statement reuses it.
+//! Physical plans, the optimizer's output: operators and access paths.
+//!
+//! Expressions refer to columns by position in the input batch. A physical plan holds no per-execution
+//! values, so a prepared statement can reuse it.
 
 use std::sync::Arc;
 
@@ -14,6 +16,7 @@ use super::schema::SchemaRef;
 use rutile_catalog::model::partition::router::Router;
 use rutile_catalog::model::{IndexInfo, TableInfo};
 
+/// A physical operator with its output schema and row estimate.
 #[derive(Debug, Clone)]
 pub struct PhysicalPlan {
     pub node: PhysicalNode,
@@ -22,6 +25,7 @@ pub struct PhysicalPlan {
     pub rows: f64,
 }
 
+/// The operator of a physical plan node.
 #[derive(Debug, Clone)]
 pub enum PhysicalNode {
     PointGet(PointGet),
@@ -43,7 +47,7 @@ pub enum PhysicalNode {
         exprs: Vec<Expr>,
     },
     HashJoin(HashJoin),
-    /// Neither side has an equality to hash.
+    /// A nested loop join, for joins without an equi-join key.
     LoopJoin(LoopJoin),
     IndexJoin(IndexJoin),
     Aggregate(AggregateNode),
@@ -65,34 +69,34 @@ pub enum PhysicalNode {
     Recursion(Arc<Recursion>),
     JsonTable(JsonTable),
     Window(Window),
-    /// Runs its input in the stores that hold the rows, region by region.
+    /// Runs its input as coprocessor requests in the stores, one per region.
     Gather(Gather),
 }
 
-/// What a reader takes from a table. Output column i is `table.columns[offsets[i]]`.
+/// The table and columns that a reader accesses. Output column `i` is `table.columns[offsets[i]]`.
 #[derive(Debug, Clone)]
 pub struct TableAccess {
     pub db: String,
     pub alias: String,
     pub table: Arc<TableInfo>,
     pub offsets: Vec<usize>,
-    /// The newest committed data are read, not the transaction's snapshot.
+    /// Whether this is a current read, of the latest committed data rather than the transaction's snapshot.
     pub current: bool,
-    /// Of a table with partitions: which of them.
+    /// Partition pruning state of a partitioned table.
     pub partitions: Option<PartitionRead>,
 }
 
-/// What says which partitions of a table are read.
+/// The inputs of partition pruning.
 #[derive(Debug, Clone)]
 pub struct PartitionRead {
     pub router: Arc<Router>,
-    /// Places of those that the statement names.
+    /// Indexes of the partitions named in the statement's PARTITION clause.
     pub named: Option<Arc<[usize]>>,
-    /// Conditions on the columns that the partitioning looks at, by the columns' offsets.
+    /// Conditions on the partitioning columns, by column offset.
     pub conditions: Vec<(usize, Vec<RangeExpr>)>,
 }
 
-/// The row of one primary or unique key: executed without an operator tree.
+/// A point get by primary or unique key. It is executed without an operator tree.
 #[derive(Debug, Clone)]
 pub struct PointGet {
     pub access: TableAccess,
@@ -101,13 +105,13 @@ pub struct PointGet {
     pub key: PointKey,
     /// Remaining conditions, over these columns.
     pub filter: Vec<Expr>,
-    /// Computed output; `None` when the columns are the output as they are.
+    /// The projection; `None` if the columns are output unchanged.
     pub project: Option<Vec<Expr>>,
-    /// The row is locked before it is looked at: one request.
+    /// The lock to take on the row. One request both locks and reads it.
     pub lock: Option<LockClause>,
 }
 
-/// Several of them (`IN`).
+/// Point gets for several keys (`IN`).
 #[derive(Debug, Clone)]
 pub struct BatchPointGet {
     pub access: TableAccess,
@@ -123,7 +127,7 @@ pub struct PointKey {
     pub values: Vec<Expr>,
 }
 
-/// Rows of ranges of handles.
+/// A table scan over ranges of handles.
 #[derive(Debug, Clone)]
 pub struct TableReader {
     pub access: TableAccess,
@@ -133,11 +137,11 @@ pub struct TableReader {
     /// The parent relies on the order of keys.
     pub keep_order: bool,
     pub limit: Option<LimitClause>,
-    /// Estimated number of rows looked at.
+    /// Estimated number of rows scanned.
     pub scanned: f64,
 }
 
-/// Rows restored from an index alone.
+/// A covering index scan, which does not read the table's rows.
 #[derive(Debug, Clone)]
 pub struct IndexReader {
     pub access: TableAccess,
@@ -147,26 +151,27 @@ pub struct IndexReader {
     pub desc: bool,
     pub keep_order: bool,
     pub limit: Option<LimitClause>,
-    /// Estimated number of entries looked at.
+    /// Estimated number of index entries scanned.
     pub scanned: f64,
 }
 
-/// Part of an index, or of the rows' own keys.
+/// Ranges of an index, or of the table's handles if `index` is `None`.
 #[derive(Debug, Clone)]
 pub struct KeyRead {
     pub index: Option<Arc<IndexInfo>>,
     pub conditions: AccessConditions,
 }
 
-/// Handles from an index, then their rows.
+/// An index lookup: scans an index for handles, then fetches their rows.
 #[derive(Debug, Clone)]
 pub struct IndexLookup {
     pub access: TableAccess,
     pub index: Arc<IndexInfo>,
     pub conditions: AccessConditions,
-    /// More keys to find rows by; a row that several of them find comes once.
+    /// Further ranges whose handles are unioned with those of `index` (index merge). Each row is returned
+    /// once.
     pub also: Vec<KeyRead>,
-    /// Its rows go into groups, so that nobody sees their order.
+    /// Whether the rows feed an aggregate, so that their order does not matter.
     pub is_summed_up: bool,
     pub filter: Vec<Expr>,
     pub desc: bool,
@@ -174,13 +179,15 @@ pub struct IndexLookup {
     pub limit: Option<LimitClause>,
 }
 
+/// A scan of an information_schema table.
 #[derive(Debug, Clone)]
 pub struct MemTable {
     pub access: TableAccess,
     pub filter: Vec<Expr>,
 }
 
-/// Builds a hash table of the left side. Output: the left columns, then the right ones (semi and anti joins: the left ones).
+/// A hash join, which builds on the left side by default. Outputs the left columns followed by the right
+/// ones; semi and anti joins output only the left ones.
 #[derive(Debug, Clone)]
 pub struct HashJoin {
     pub kind: JoinKind,
@@ -188,38 +195,39 @@ pub struct HashJoin {
     pub right: Box<PhysicalPlan>,
     /// Pairs of expressions over the left and over the right input.
     pub on: Vec<(Expr, Expr)>,
-    /// NULL matches NULL (`<=>`).
+    /// Whether NULL matches NULL (`<=>`).
     pub null_equal: bool,
-    /// Over the concatenation of both inputs' columns.
+    /// Remaining conditions, over the concatenated columns of both inputs.
     pub filter: Vec<Expr>,
-    /// Of a semi or anti join: the right side is kept in memory, instead of the left one.
+    /// Whether the hash table is built on the right side. Used for semi and anti joins.
     pub build_right: bool,
-    /// How the side that is not kept is read when the other one turns out to have few rows.
+    /// An alternative plan for the probe side, used if the build side turns out to be small.
     pub lookup: Option<Lookup>,
-    /// Places of pairs in `on`, with the parameter that is to be the set of the kept side's keys while the other side is read.
+    /// Runtime filters: the index of a pair in `on`, and the parameter slot that holds the set of build keys
+    /// while the probe side is read.
     pub key_sets: Vec<(usize, usize)>,
-    /// A merge join instead: both sides come in the order of `on`, and none is kept.
+    /// Whether this is a merge join: both inputs are sorted by `on`, and no hash table is built.
     pub merges: bool,
 }
 
-/// A side of a join, read by what the rows of the other side have.
+/// A plan that reads the probe side of a hash join by key lookups from the build side's rows.
 #[derive(Debug, Clone)]
 pub struct Lookup {
-    /// As the inner side of an [`IndexJoin`].
+    /// The plan, in the form of the inner side of an [`IndexJoin`].
     pub plan: Box<PhysicalPlan>,
-    /// Over the other side: the values of the reader's leading key columns.
+    /// Expressions over the build side that give the values of the reader's leading key columns.
     pub keys: Vec<Expr>,
-    /// For more rows reading the whole side is cheaper.
+    /// Maximum number of build rows; above it, scanning the probe side is cheaper.
     pub rows_max: usize,
 }
 
 impl HashJoin {
-    /// The side that is kept in memory, and the one whose rows look in it.
+    /// Returns the build side and the probe side.
     pub fn kept_and_read(&self) -> (&PhysicalPlan, &PhysicalPlan) {
         if self.build_right { (&self.right, &self.left) } else { (&self.left, &self.right) }
     }
 
-    /// The same over inputs that only say which columns they have.
+    /// Returns a copy whose inputs are empty placeholders with the same schemas.
     pub fn without_inputs(&self) -> HashJoin {
         let columns = |plan: &PhysicalPlan| {
             let node = PhysicalNode::Values { rows: Vec::new() };
@@ -240,6 +248,7 @@ impl HashJoin {
     }
 }
 
+/// A nested loop join.
 #[derive(Debug, Clone)]
 pub struct LoopJoin {
     pub kind: JoinKind,
@@ -248,54 +257,60 @@ pub struct LoopJoin {
     pub filter: Vec<Expr>,
 }
 
-/// Outer rows of an [`IndexJoin`] whose keys are looked up together, each only once.
+/// Maximum number of outer rows in one lookup batch of an [`IndexJoin`]. Keys are deduplicated within a
+/// batch.
 pub const INDEX_JOIN_OUTER_ROWS_MAX: usize = 4096;
 
-/// Looks the outer rows' keys up in a table, some hundred at a time. Output as of [`HashJoin`], the outer side being the left.
+/// An index nested loop join, which looks up the outer rows' keys in batches. The output is as for
+/// [`HashJoin`], with the outer side on the left.
 #[derive(Debug, Clone)]
 pub struct IndexJoin {
     /// Inner, left, semi or anti.
     pub kind: JoinKind,
     pub outer: Box<PhysicalPlan>,
-    /// A reader, or filters, projections and groups over one; the reader's conditions are replaced by the keys of each batch.
+    /// A reader, possibly below filters, projections and aggregates. Its access conditions are replaced by
+    /// the keys of each batch.
     pub inner: Box<PhysicalPlan>,
-    /// Over the outer input: the values of the reader's leading key columns.
+    /// Expressions over the outer input that give the values of the reader's leading key columns.
     pub keys: Vec<Expr>,
     pub on: Vec<(Expr, Expr)>,
-    /// Over the concatenation of both inputs' columns.
+    /// Remaining conditions, over the concatenated columns of both inputs.
     pub filter: Vec<Expr>,
 }
 
-/// Output: the group columns, then the calls.
+/// An aggregation. Outputs the group columns followed by the calls.
 #[derive(Debug, Clone)]
 pub struct AggregateNode {
-    /// In two stages: a final one over the [`Gather`] of a partial one with the same groups and calls, which are expressions over the
-    /// partial one's input in both. What a partial one gives are states: its schema names what they become.
+    /// The aggregation stage. A two-stage aggregation is a final stage over a [`Gather`] of a partial stage.
+    /// Both have the same groups and calls, expressed over the partial stage's input. The partial stage
+    /// outputs intermediate states, although its schema describes the final values.
     pub stage: Stage,
     pub input: Box<PhysicalPlan>,
     pub group: Vec<Expr>,
     pub calls: Vec<AggregateCall>,
-    /// Stream aggregation: the input comes in the order of the groups' keys.
+    /// Whether this is a stream aggregation, whose input is sorted by the group keys.
     pub streams: bool,
 }
 
-/// A chain over one reader. Where stores cannot do it (own writes of the transaction, the switch `rutile_coprocessor`), the same chain
-/// runs here.
+/// A chain of operators over one reader, pushed down to the coprocessor. The chain runs in the SQL server
+/// instead if the transaction has uncommitted writes or `rutile_coprocessor` is off.
 #[derive(Debug, Clone)]
 pub struct Gather {
     pub input: Box<PhysicalPlan>,
     /// The parent relies on the order of keys.
     pub keep_order: bool,
-    /// Of the inner side of an [`IndexJoin`]: each execution reads a little behind each of some keys.
+    /// Whether this is the inner side of an [`IndexJoin`], where each execution reads a few rows for each of
+    /// a set of keys.
     pub looks_up: bool,
 }
 
-/// Locks the rows that its input was made of. If one of them has changed since it was read, the statement runs again.
+/// Locks the table rows that its input rows came from. If one has changed since it was read, the statement is
+/// retried.
 #[derive(Debug, Clone)]
 pub struct Lock {
     pub input: Box<PhysicalPlan>,
     pub tables: Vec<LockedTable>,
-    /// So many rows are wanted: the others stay free.
+    /// Number of rows needed; rows beyond it are not locked.
     pub limit: Option<LimitClause>,
 }
 
@@ -308,7 +323,7 @@ pub struct Window {
     pub calls: Vec<WindowCall>,
 }
 
-/// Behind each input row the rows of a document.
+/// JSON_TABLE: joins each input row with the rows extracted from a JSON document.
 #[derive(Debug, Clone)]
 pub struct JsonTable {
     pub input: Box<PhysicalPlan>,
@@ -317,16 +332,16 @@ pub struct JsonTable {
     pub optional: bool,
 }
 
-/// Reads one of [`super::Plan::ctes`], or the new rows of a recursion around it.
+/// Reads one of `Plan::ctes`, or the new rows of an enclosing recursion.
 #[derive(Debug, Clone)]
 pub struct CteRead {
     pub rows_of: CteRows,
     pub name: String,
-    /// Which of its columns.
+    /// Positions of the CTE's columns to output.
     pub places: Vec<usize>,
 }
 
-/// The seed's rows, and what the steps make of new ones: see [`super::logical::Recursion`].
+/// A recursive common table expression; see `LogicalRecursion`.
 #[derive(Debug, Clone)]
 pub struct Recursion {
     pub number: usize,
@@ -336,6 +351,7 @@ pub struct Recursion {
     pub limit: LimitClause,
 }
 
+/// Runs `inner` once per row of `outer`.
 #[derive(Debug, Clone)]
 pub struct Apply {
     pub outer: Box<PhysicalPlan>,
@@ -346,7 +362,7 @@ pub struct Apply {
 }
 
 impl PhysicalPlan {
-    /// The table that it reads itself.
+    /// Returns the table that this node reads directly, if any.
     pub fn access(&self) -> Option<&TableAccess> {
         match &self.node {
             PhysicalNode::PointGet(get) => Some(&get.access),
@@ -358,7 +374,7 @@ impl PhysicalPlan {
         }
     }
 
-    /// Whether its only table's row is locked before it is read.
+    /// Returns whether the plan is a point get that locks its row before reading it.
     pub fn locks_first(&self) -> bool {
         match &self.node {
             PhysicalNode::PointGet(get) => get.lock.is_some(),
@@ -370,12 +386,12 @@ impl PhysicalPlan {
         }
     }
 
-    /// Whether it locks rows after it has read them.
+    /// Returns whether the plan locks rows after reading them.
     pub fn locks_rows(&self) -> bool {
         matches!(self.node, PhysicalNode::Lock(_)) || self.inputs().into_iter().any(PhysicalPlan::locks_rows)
     }
 
-    /// Whether a row of a table may be in its output more than once.
+    /// Returns whether a table row may appear in the output more than once.
     pub fn repeats_rows(&self) -> bool {
         let joins = matches!(
             self.node,
@@ -389,7 +405,7 @@ impl PhysicalPlan {
         joins || self.inputs().into_iter().any(PhysicalPlan::repeats_rows)
     }
 
-    /// Whether some table is read from end to end, without a key and without a LIMIT.
+    /// Returns whether the plan has a full table scan without a LIMIT.
     pub fn reads_whole_table(&self) -> bool {
         match &self.node {
             PhysicalNode::TableReader(reader) => reader.conditions.is_full(),
@@ -401,7 +417,7 @@ impl PhysicalPlan {
         }
     }
 
-    /// The same to be changed.
+    /// Returns mutable references to the node's inputs, left to right.
     pub fn inputs_mut(&mut self) -> Vec<&mut PhysicalPlan> {
         match &mut self.node {
             PhysicalNode::PointGet(_)

@@ -1,5 +1,5 @@
-//! A plan in the shape of MySQL's older documents, `EXPLAIN FORMAT=JSON` in its first version, and of its table: a block per query, in
-//! which the tables stand in the order in which they are read.
+//! MySQL's `EXPLAIN FORMAT=JSON` version 1 and `FORMAT=TRADITIONAL` output: one block per query, which lists
+//! its tables in join order.
 
 use serde_json::{Map, Value, json};
 
@@ -25,7 +25,7 @@ fn text<'s>(step: &'s Step, name: &str) -> &'s str {
     step.facts.get(name).and_then(Value::as_str).unwrap_or_default()
 }
 
-/// The document.
+/// Builds the version 1 JSON document.
 pub fn document(root: &Step) -> Value {
     json!({ "query_block": block(root, &mut 0) })
 }
@@ -38,7 +38,7 @@ fn block(step: &Step, selects: &mut u64) -> Value {
     Value::Object(block)
 }
 
-/// What stands within a block for a step and those below it.
+/// Builds the members of a query block for `step` and its descendants.
 fn content(step: &Step, selects: &mut u64) -> Map<String, Value> {
     let (subqueries, inputs): (Vec<&Step>, Vec<&Step>) =
         step.inputs.iter().partition(|input| input.heading.is_some());
@@ -56,7 +56,7 @@ fn content(step: &Step, selects: &mut u64) -> Map<String, Value> {
         }
         "window" => within("windowing", json!({ "functions": step.facts.get("functions") }), below(selects)),
         "append" => {
-            // The union itself is no query of its own.
+            // The union itself does not count as a query block.
             *selects -= 1;
             let specification = |input: &&Step| json!({ "query_block": block(input, selects) });
             let all: Vec<Value> = inputs.iter().map(specification).collect();
@@ -114,7 +114,7 @@ fn content(step: &Step, selects: &mut u64) -> Map<String, Value> {
     found
 }
 
-/// The tables that a join reads, one after the other; `condition` is what is asked of the step's rows.
+/// Appends the tables of a join in read order. `condition` is the filter on the step's rows.
 fn add_tables(step: &Step, condition: Option<&str>, tables: &mut Vec<Value>, selects: &mut u64) {
     match text(step, "access_type") {
         "join" | "hash" | "limit" => {
@@ -163,7 +163,7 @@ fn add_tables(step: &Step, condition: Option<&str>, tables: &mut Vec<Value>, sel
     }
 }
 
-/// A row for each table of a document.
+/// Converts a version 1 JSON document to the traditional format, with one row per table.
 pub fn table(document: &Value) -> Vec<Vec<Option<String>>> {
     let is_simple = document.to_string().matches("\"select_id\"").count() == 1;
     let mut table = Table { rows: Vec::new(), notes: Vec::new() };
@@ -173,7 +173,7 @@ pub fn table(document: &Value) -> Vec<Vec<Option<String>>> {
 
 struct Table {
     rows: Vec<Vec<Option<String>>>,
-    /// For the first table below what they are about.
+    /// Pending `Extra` notes, attached to the next table.
     notes: Vec<&'static str>,
 }
 
@@ -213,7 +213,7 @@ impl Table {
                 None => self.collect(inner, kind, id),
             }
         }
-        // What a table is made of comes behind it.
+        // The query of a derived table is listed after the table.
         let derived = object.get("table").and_then(|table| table.get("materialized_from_subquery"));
         derived.into_iter().for_each(|inner| self.collect(inner, "DERIVED", id));
         let subqueries = object.get("attached_subqueries");

@@ -1,5 +1,5 @@
-//! What part of an index or table a reader visits, kept as conditions so that a cached plan computes its key ranges from each
-//! execution's parameters.
+//! Access conditions: the part of an index or table that a reader scans. They are stored as conditions rather
+//! than key ranges, so that a cached plan can compute its ranges from each execution's parameters.
 
 use rutile_expr::Expr;
 use rutile_expr::types::Datum;
@@ -9,7 +9,8 @@ use rutile_expr::types::Datum;
 pub struct AccessConditions {
     /// `columns[i]` are the conditions (ANDed) on the i-th key column.
     pub columns: Vec<Vec<RangeExpr>>,
-    /// Instead of conditions: what the leading columns are, together. The plan of a join leaves it to each execution to fill them in.
+    /// Explicit values of the leading columns, used instead of `columns`. An index join fills them in for
+    /// each batch.
     pub keys: Option<Vec<Vec<Datum>>>,
 }
 
@@ -28,10 +29,11 @@ pub enum RangeExpr {
         pattern: Expr,
         escape: Option<char>,
     },
-    /// Of alternatives, each a conjunction.
+    /// A disjunction of conjunctions.
     Or(Vec<Vec<RangeExpr>>),
 }
 
+/// A comparison operator in an access condition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RangeOp {
     Eq,
@@ -44,7 +46,7 @@ pub enum RangeOp {
 }
 
 impl AccessConditions {
-    /// The whole table or index.
+    /// Returns whether the whole table or index is scanned.
     pub fn is_full(&self) -> bool {
         self.columns.is_empty() && self.keys.is_none()
     }

@@ -1,4 +1,4 @@
-//! What a plan node outputs: its columns with their names as the client sees them and their types.
+//! The output schema of a plan node: its columns, with their types and the names that the client sees.
 
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
@@ -18,35 +18,36 @@ pub struct OutputColumn {
     /// The table's alias, empty for computed columns.
     pub table: String,
     pub db: String,
-    /// The table and column below any alias; empty for computed columns.
+    /// The original table and column names, ignoring aliases; empty for computed columns.
     pub org_table: String,
     pub org_name: String,
     pub ty: FieldType,
     pub key: KeyFlags,
 }
 
-/// What the protocol's column definition says about keys.
+/// Key-related flags of a column definition in the wire protocol.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct KeyFlags {
     pub primary: bool,
     pub unique: bool,
     pub multiple: bool,
     pub auto_increment: bool,
-    /// No default value although NOT NULL.
+    /// The column is NOT NULL and has no default value.
     pub no_default: bool,
     pub on_update_now: bool,
 }
 
+/// The output columns of a plan node.
 #[derive(Debug, Clone, Default)]
 pub struct Schema {
     pub columns: Vec<OutputColumn>,
-    /// Made when first asked for.
+    /// The Arrow schema, built on first use.
     arrow: OnceLock<arrow::datatypes::SchemaRef>,
-    /// Of a wide schema: where each column stands.
+    /// Positions by column id, built on first use for wide schemas.
     places: OnceLock<HashMap<ColumnId, usize>>,
 }
 
-/// Schemas of more columns look them up in a map.
+/// Maximum number of columns for a linear search; wider schemas use a map.
 const SEARCHED_COLUMNS_MAX: usize = 16;
 
 pub type SchemaRef = Arc<Schema>;
@@ -76,7 +77,8 @@ impl Schema {
         Arc::new(Schema::default())
     }
 
-    /// The schema of this node's batches. Every field is nullable: outer joins make NULLs of what was declared NOT NULL.
+    /// Returns the Arrow schema of this node's batches. Every field is nullable, because outer joins produce
+    /// NULLs in NOT NULL columns.
     pub fn arrow(&self) -> arrow::datatypes::SchemaRef {
         let make = || {
             let fields =
@@ -94,12 +96,12 @@ impl Schema {
         self.columns.is_empty()
     }
 
-    /// Where the column with this id stands in a batch.
+    /// Returns the position of the column with this id in a batch.
     pub fn position(&self, id: ColumnId) -> Option<usize> {
         if self.columns.len() <= SEARCHED_COLUMNS_MAX {
             return self.columns.iter().position(|column| column.id == id);
         }
-        // Of columns with the same id the first.
+        // If an id occurs twice, the first position wins.
         let places = || self.ids().enumerate().map(|(place, id)| (id, place)).rev().collect();
         self.places.get_or_init(places).get(&id).copied()
     }

@@ -1,7 +1,8 @@
-//! A plan in the words of MySQL's EXPLAIN: what clients and tools read that know no other plans.
+//! Describes a plan in the terms of MySQL's `EXPLAIN FORMAT=TREE`, for clients and tools that only understand
+//! MySQL's plans.
 //!
-//! A node becomes a [`Step`]. What MySQL has no word for stands between its neighbours unseen: projections, locks, and that a part of the
-//! plan runs in the stores.
+//! Each plan node becomes an [`ExplainStep`]. Nodes without a MySQL equivalent are omitted: projections,
+//! locks and coprocessor gathers.
 
 use std::fmt::Write as _;
 
@@ -18,21 +19,21 @@ use super::schema::OutputColumn;
 use super::{ApplyKind, Plan, PlanBody};
 use rutile_catalog::model::{HandleKind, IndexInfo, TableInfo};
 
-/// One step of a plan.
+/// One iterator in MySQL's plan tree.
 #[derive(Debug, Default)]
 pub struct Step {
-    /// `Table scan on t`
+    /// The description, such as `Table scan on t`.
     pub operation: String,
-    /// The same for programs.
+    /// The machine-readable properties for the JSON format.
     pub facts: Map<String, Value>,
     pub rows: Option<f64>,
     pub measured: Option<Measured>,
-    /// Where a subquery stands: `Select #2 (subquery in condition; run only once)`.
+    /// The heading of a subquery, such as `Select #2 (subquery in condition; run only once)`.
     pub heading: Option<String>,
     pub inputs: Vec<Step>,
 }
 
-/// The whole plan, subqueries included.
+/// Builds the tree for a whole plan, including its subqueries.
 pub fn steps(plan: &Plan, measure: MeasureFn<'_>) -> Step {
     let mut steps =
         Steps { plan, measure, shown: vec![false; plan.ctes.len()], selects: 1, keys: Vec::new() };
@@ -76,7 +77,7 @@ impl Step {
         self.facts.insert(name.to_owned(), value.into());
     }
 
-    /// The words behind the operation.
+    /// Formats the estimates and runtime statistics that follow the operation.
     fn numbers(&self) -> String {
         let mut text = String::new();
         if let Some(rows) = self.rows {
@@ -100,7 +101,7 @@ impl Step {
         text
     }
 
-    /// EXPLAIN FORMAT=TREE
+    /// Writes the tree in `FORMAT=TREE`.
     pub fn write_tree(&self, depth: usize, text: &mut String) {
         let depth = match &self.heading {
             Some(heading) => {
@@ -113,7 +114,7 @@ impl Step {
         self.inputs.iter().for_each(|input| input.write_tree(depth + 1, text));
     }
 
-    /// EXPLAIN FORMAT=JSON in its second version.
+    /// Converts the tree to `FORMAT=JSON`, version 2.
     pub fn to_json(&self) -> Value {
         let mut object = self.facts.clone();
         object.insert("operation".to_owned(), self.operation.as_str().into());
@@ -138,7 +139,7 @@ impl Step {
     }
 }
 
-/// Three digits, as MySQL writes estimates.
+/// Formats a number with three significant digits, as MySQL does for estimates.
 fn short(number: f64) -> String {
     if number == 0.0 || !number.is_finite() {
         return "0".to_owned();
@@ -151,7 +152,8 @@ fn short(number: f64) -> String {
     text.trim_end_matches('0').trim_end_matches('.').to_owned()
 }
 
-/// What is written otherwise than the expression library does.
+/// Returns a placeholder expression that prints as `text`, for syntax that the expression library prints
+/// differently.
 fn written(field_type: &FieldType, text: String) -> Expr {
     Expr::Column { index: 0, name: text.into(), field_type: field_type.clone() }
 }
@@ -159,15 +161,15 @@ fn written(field_type: &FieldType, text: String) -> Expr {
 struct Steps<'p> {
     plan: &'p Plan,
     measure: MeasureFn<'p>,
-    /// The common table expressions whose plans stand somewhere above.
+    /// For each common table expression, whether its plan has been printed already.
     shown: Vec<bool>,
     selects: usize,
-    /// What an index join looks up in its inner reader.
+    /// The keys that the enclosing index join looks up in its inner reader.
     keys: Vec<String>,
 }
 
 impl Steps<'_> {
-    /// An expression with the names of tables before those of columns.
+    /// Prints an expression with table-qualified column names.
     fn sql(&self, expr: &Expr, columns: &[&OutputColumn]) -> String {
         let slots: Vec<usize> = self.plan.subqueries.iter().map(|subquery| subquery.slot).collect();
         let named = expr.clone().transform(&mut |part| match part {
@@ -237,7 +239,8 @@ impl Steps<'_> {
 
     fn node(&mut self, plan: &PhysicalPlan) -> Step {
         let mut step = self.words(plan);
-        // A filter or a limit above a reader are parts of one node: its numbers belong to the outermost.
+        // A reader with a filter or limit is one plan node but several steps; its statistics go on the
+        // outermost step.
         if step.rows.is_none() {
             step.rows = Some(plan.rows);
         }
@@ -486,7 +489,7 @@ impl Steps<'_> {
         names.into_iter().zip(&key.values).map(part).collect::<Vec<_>>().join(", ")
     }
 
-    /// A reader of a part of a key, or of all of it.
+    /// Describes a lookup, range scan or full scan of an index or the primary key.
     fn reader(
         &self,
         name: &str,
@@ -521,7 +524,7 @@ impl Steps<'_> {
         step
     }
 
-    /// The conditions on one column of a key.
+    /// Prints the conditions on one key column.
     fn part(&self, name: &str, conditions: &[RangeExpr], place: usize) -> String {
         let value = |value: &Expr| self.sql(value, &[]);
         let (mut low, mut high, mut others) = (None, None, Vec::new());
@@ -601,7 +604,7 @@ fn index_name(index: Option<&IndexInfo>) -> &str {
     index.map_or("PRIMARY", |index| &index.name)
 }
 
-/// The names of the columns of an index, or of the rows' own keys.
+/// Returns the column names of an index, or of the handle if `index` is `None`.
 fn key_names<'t>(table: &'t TableInfo, index: Option<&'t IndexInfo>) -> Vec<&'t str> {
     match (index, &table.handle) {
         (None, HandleKind::Int { offset }) => vec![&table.columns[*offset].name],

@@ -1,14 +1,20 @@
-//! `ALGORITHM = …` and `LOCK = …`: a client that asks for a cheaper way than a change can go is told so before anything happens.
+//! Validation of the `ALGORITHM` and `LOCK` clauses. A request for a cheaper algorithm than the change allows
+//! is rejected up front.
 //!
-//! What changes only a table's description is INSTANT, what adds or drops indexes INPLACE; changes of types are COPY. So it is said, as in
-//! MySQL, whatever the way here.
+//! Metadata-only changes are INSTANT, adding or dropping indexes is INPLACE, and type changes are COPY. The
+//! classification follows MySQL, regardless of how Rutile performs the change.
 
 use super::Altered;
 pub use rutile_catalog::model::job::Way;
 use rutile_error::{Error, Result};
 use rutile_parser::ast::AlterAction;
 
-/// Whether a change goes the way that its own actions ask for.
+/// Checks the ALGORITHM and LOCK clauses in `actions` against the change.
+///
+/// # Errors
+///
+/// Returns `AlterNotSupported` or `AlterNotSupportedReason` if the change cannot honor them. Also fails for
+/// unknown or conflicting values.
 pub fn check(actions: &[AlterAction], altered: &Altered) -> Result<()> {
     let (mut wanted, mut lock) = (None, "DEFAULT".to_owned());
     for action in actions {

@@ -1,4 +1,5 @@
-//! ALTER TABLE's actions on columns. They name them as they were before the statement: two can change their names at once.
+//! ALTER TABLE actions on columns. Actions refer to columns by their names before the statement, so two
+//! columns can swap names.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -18,6 +19,11 @@ use crate::ddl::definition::column;
 use crate::ddl::definition::column::BuiltColumn;
 use crate::ddl::definition::foreign_key::Definition;
 
+/// Applies a column action to the target definition.
+///
+/// # Errors
+///
+/// Fails if the column does not exist or its new definition is invalid.
 pub fn apply(altered: &mut Altered, action: &AlterAction, ctx: &StatementContext) -> Result<()> {
     use AlterAction as A;
     match action {
@@ -52,13 +58,13 @@ pub fn apply(altered: &mut Altered, action: &AlterAction, ctx: &StatementContext
     }
 }
 
-/// Where the column stands now that had this name before.
+/// Returns the current offset of the column that had this name before the statement.
 fn place_of(altered: &Altered, name: &str) -> Option<usize> {
     let id = altered.old.columns[altered.old.column_offset(name)?].id;
     altered.table.columns.iter().position(|column| column.id == id)
 }
 
-/// The same, for an action that is about the column. Only one of a statement can be.
+/// Returns the current offset of a column and claims it. Only one action per statement may refer to a column.
 fn claim(altered: &mut Altered, name: &str) -> Result<usize> {
     let offset = place_of(altered, name).filter(|at| !altered.named.contains(&altered.table.columns[*at].id));
     let offset = offset.ok_or_else(|| Error::bad_field(name, altered.old.name.clone()))?;
@@ -66,14 +72,18 @@ fn claim(altered: &mut Altered, name: &str) -> Result<usize> {
     Ok(offset)
 }
 
-/// The same, for a column whose definition the statement says.
+/// Claims a column and marks it as redefined.
 fn defined_anew(altered: &mut Altered, name: &str) -> Result<usize> {
     let offset = claim(altered, name)?;
     altered.defined_anew.push(altered.table.columns[offset].id);
     Ok(offset)
 }
 
-/// In the end there must be a column, and no two may have one name.
+/// Checks that at least one column remains and that column names are unique.
+///
+/// # Errors
+///
+/// Returns `CantRemoveAllFields` or `DupFieldName`.
 pub fn check_names(table: &TableInfo) -> Result<()> {
     if table.columns.iter().all(|column| column.hidden) {
         return Err(Error::CantRemoveAllFields);
@@ -86,7 +96,7 @@ pub fn check_names(table: &TableInfo) -> Result<()> {
     }
 }
 
-/// Key attributes written at the column become indexes.
+/// Turns the PRIMARY KEY and UNIQUE attributes of a column into indexes.
 fn key_attributes(altered: &mut Altered, built: &BuiltColumn) -> Result<()> {
     let def = |kind| IndexDef {
         kind,
@@ -118,7 +128,7 @@ fn add(
     table.next_column_id = ColumnId(id.0 + 1);
     let mut built = column::build(def, id, table.collation, &ctx.eval)?;
     let info = &mut built.info;
-    // Where each row has a value of its own, they are stored anew.
+    // A column with a different value in each row requires a rebuild.
     let mut computed = match &info.generated {
         Some(generated) if generated.stored => Some(Way::Copy),
         Some(_) => Some(Way::Instant),
@@ -153,7 +163,8 @@ fn add(
     key_attributes(altered, &built)
 }
 
-/// A table as those see it who come now: without what a change is adding to it, or has dropped.
+/// Returns the definition that new statements see, without the objects that a running change is adding or
+/// dropping.
 pub fn public_part(table: &TableInfo) -> TableInfo {
     let mut table = TableInfo { change: None, ..table.clone() };
     table.indexes.retain(|index| index.state.is_public());
@@ -162,14 +173,18 @@ pub fn public_part(table: &TableInfo) -> TableInfo {
     table
 }
 
-/// Leaves some columns, which no index has, out.
+/// Removes the columns for which `predicate` is false. They must not be indexed.
 fn retain_columns(table: &mut TableInfo, keeps: impl Fn(&ColumnInfo) -> bool) {
     let handle = handle_column(table);
     table.columns.retain(keeps);
     renumber(table, handle);
 }
 
-/// Moves columns to where FIRST and AFTER say, by the names that they have after the statement.
+/// Applies the FIRST and AFTER clauses, which use the column names after the statement.
+///
+/// # Errors
+///
+/// Fails with error 1054 if an AFTER clause names an unknown column.
 pub fn place(altered: &mut Altered) -> Result<()> {
     let places = std::mem::take(&mut altered.places);
     edit_columns(&mut altered.table, |columns| {
@@ -189,7 +204,11 @@ pub fn place(altered: &mut Altered) -> Result<()> {
     })
 }
 
-/// Adds, removes or moves columns, and everything that counts columns follows.
+/// Adds, removes or moves columns, then updates all column offsets.
+///
+/// # Errors
+///
+/// Returns the error of `edit`.
 pub fn edit_columns(
     table: &mut TableInfo,
     edit: impl FnOnce(&mut Vec<ColumnInfo>) -> Result<()>,
@@ -200,7 +219,7 @@ pub fn edit_columns(
     Ok(())
 }
 
-/// The id of the column that is the handle.
+/// Returns the ID of the integer handle column.
 fn handle_column(table: &TableInfo) -> Option<ColumnId> {
     match table.handle {
         HandleKind::Int { offset } => Some(table.columns[offset].id),
@@ -208,7 +227,7 @@ fn handle_column(table: &TableInfo) -> Option<ColumnId> {
     }
 }
 
-/// Sets offsets anew after columns moved.
+/// Recomputes the handle and index column offsets after columns have moved.
 fn renumber(table: &mut TableInfo, handle: Option<ColumnId>) {
     let offset_of = |id: ColumnId| table.columns.iter().position(|column| column.id == id);
     if let Some(offset) = handle.and_then(offset_of) {
@@ -275,7 +294,7 @@ fn rename(altered: &mut Altered, old: &str, new: &str) -> Result<()> {
     Ok(())
 }
 
-/// MODIFY and CHANGE: a new definition for a column that stays the same column.
+/// Implements MODIFY and CHANGE: redefines a column and preserves its ID.
 fn change(
     altered: &mut Altered,
     old: &str,
@@ -310,12 +329,12 @@ fn change(
     key_attributes(altered, &built)
 }
 
-/// What of a column's values stays when it is defined anew.
+/// The effect of redefining a column on its stored values.
 enum Kept {
     All,
-    /// NULLs must go.
+    /// Values are unchanged, but NULLs are no longer allowed.
     ButNull,
-    /// Its values are computed otherwise.
+    /// Generated values must be recomputed.
     ButComputed,
     Nothing,
 }
@@ -336,7 +355,8 @@ impl Kept {
     }
 }
 
-/// Whether rows and index entries stay as they are but for NULLs, and every value of the old type is one of the new type.
+/// Returns whether rows and index entries keep their encoding, apart from NULLs, and every value of the old
+/// type is valid in the new type.
 fn keeps_stored_form(old: &ColumnInfo, new: &ColumnInfo, indexed: bool) -> bool {
     let (a, b) = (&old.ty, &new.ty);
     let rank = |ty: &FieldType| {

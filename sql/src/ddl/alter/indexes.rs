@@ -1,4 +1,5 @@
-//! ALTER TABLE's actions on indexes and foreign keys. They name indexes as they were before the statement: two can change their names at once.
+//! ALTER TABLE actions on indexes and foreign keys. Actions refer to indexes by their names before the
+//! statement, so two indexes can swap names.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -10,12 +11,18 @@ use rutile_parser::ast::{IndexDef, IndexKind};
 use super::Altered;
 use crate::ddl::definition::index;
 
-/// Where the index stands now that had this name before, unless the statement has dropped it or given it another one.
+/// Returns the current position of the index that had this name before the statement, unless it has been
+/// dropped or renamed.
 fn place_of(altered: &Altered, name: &str) -> Option<usize> {
     let old = altered.old.index(name)?;
     altered.table.indexes.iter().position(|index| index.id == old.id && index.name == old.name)
 }
 
+/// Drops an index from the target definition.
+///
+/// # Errors
+///
+/// Returns `CantDropFieldOrKey` if the index does not exist.
 pub fn drop_one(altered: &mut Altered, name: &str) -> Result<()> {
     let Some(position) = place_of(altered, name) else {
         return match went_with_its_columns(altered, name) {
@@ -31,14 +38,14 @@ pub fn drop_one(altered: &mut Altered, name: &str) -> Result<()> {
     Ok(())
 }
 
-/// Whether the statement has dropped all columns of this index.
+/// Returns whether the statement has dropped all columns of this index.
 fn went_with_its_columns(altered: &Altered, name: &str) -> bool {
     let is_gone =
         |part: &IndexColumnInfo| altered.table.columns.iter().all(|column| column.id != part.column);
     altered.old.index(name).is_some_and(|index| index.columns.iter().all(is_gone))
 }
 
-/// Whether there was one.
+/// Drops a foreign key and returns whether it existed.
 pub fn drop_foreign_key(altered: &mut Altered, name: &str) -> bool {
     let keys = &mut altered.table.foreign_keys;
     let known = keys.len();
@@ -46,6 +53,9 @@ pub fn drop_foreign_key(altered: &mut Altered, name: &str) -> bool {
     keys.len() < known
 }
 
+/// # Errors
+///
+/// Returns `KeyDoesNotExist` if the index does not exist.
 pub fn edit_index(altered: &mut Altered, name: &str, edit: impl FnOnce(&mut IndexInfo)) -> Result<()> {
     let missing = || Error::KeyDoesNotExist { key: name.into(), table: altered.table.name.clone() };
     let position = place_of(altered, name).ok_or_else(missing)?;
@@ -53,6 +63,9 @@ pub fn edit_index(altered: &mut Altered, name: &str, edit: impl FnOnce(&mut Inde
     Ok(())
 }
 
+/// # Errors
+///
+/// Returns `KeyDoesNotExist` if the index does not exist, or `WrongNameForIndex` if either name is PRIMARY.
 pub fn rename_index(altered: &mut Altered, old: &str, new: &str) -> Result<()> {
     edit_index(altered, old, |info| info.name = new.into())?;
     match [old, new].iter().any(|name| name.eq_ignore_ascii_case(index::PRIMARY)) {
@@ -61,7 +74,11 @@ pub fn rename_index(altered: &mut Altered, old: &str, new: &str) -> Result<()> {
     }
 }
 
-/// No two indexes may have one name in the end.
+/// Checks that index names are unique.
+///
+/// # Errors
+///
+/// Returns `DupKeyName` for a duplicate name.
 pub fn check_index_names(table: &TableInfo) -> Result<()> {
     let mut names = HashSet::new();
     match table.indexes.iter().find(|index| !names.insert(index.name.to_lowercase())) {
@@ -70,7 +87,7 @@ pub fn check_index_names(table: &TableInfo) -> Result<()> {
     }
 }
 
-/// An index that only a foreign key asked for goes where one that was asked for serves as well.
+/// Drops implicit foreign key indexes that an explicit index can replace.
 pub fn drop_superseded(table: &mut TableInfo) {
     let asked_for =
         |index: &Arc<IndexInfo>, columns: &[ColumnId]| !index.generated && index.serves_foreign_key(columns);
@@ -81,7 +98,11 @@ pub fn drop_superseded(table: &mut TableInfo) {
     });
 }
 
-/// Adds an index to a table's description.
+/// Adds an index to a table definition.
+///
+/// # Errors
+///
+/// Returns `TooManyKeys` or `MultiplePrimaryKey`, or fails if the index definition is invalid.
 pub fn push_index(table: &mut TableInfo, def: &IndexDef) -> Result<IndexId> {
     if table.indexes.len() >= index::KEYS_MAX {
         return Err(Error::TooManyKeys { max: index::KEYS_MAX });

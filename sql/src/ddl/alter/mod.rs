@@ -1,7 +1,8 @@
 //! ALTER TABLE, CREATE INDEX and DROP INDEX.
 //!
-//! The actions make a definition of the whole table as it is to be. How it gets there is the business of [`super::job`], whatever
-//! the actions are: in one step if only the description changes, in several while others write, or by storing its rows anew.
+//! The actions produce the complete target definition of the table. The `job` module then migrates the table
+//! to it, independently of the actions: in one step for metadata-only changes, in several online steps, or by
+//! a table rebuild.
 
 pub(crate) mod algorithm;
 pub(crate) mod columns;
@@ -37,49 +38,49 @@ use super::exclusive::when_free_unless;
 use super::job::{Rows, queue};
 use super::{access_denied, database_name, find_table, job, temporary, types};
 
-/// Why MySQL copies a table.
+/// MySQL's reason for requiring ALGORITHM=COPY for a type change.
 pub const TYPE_CHANGES: &str = "Cannot change column type INPLACE";
 
-/// A table as an ALTER leaves it.
+/// The result of applying ALTER TABLE actions to a table definition.
 pub struct Altered {
-    /// Its new foreign keys are write-only, everything else is public.
+    /// The target definition. New foreign keys are write-only; everything else is public.
     pub table: TableInfo,
     pub old: Arc<TableInfo>,
-    /// As they were written; afterwards in `table`.
+    /// Index definitions that have not been added to `table` yet.
     pub added_indexes: Vec<IndexDef>,
-    /// As they were written; afterwards in `table`.
+    /// Foreign key definitions that have not been added to `table` yet.
     pub key_definitions: Vec<Definition>,
-    /// Rows have to be stored anew.
+    /// Whether the table must be rebuilt.
     pub rewrites: bool,
-    /// Only those of partitions that are new.
+    /// Whether the rebuild is limited to the new partitions.
     pub of_partitions: bool,
-    /// How MySQL goes about it.
+    /// The algorithm that MySQL would use.
     pub way: Way,
-    /// Why MySQL makes a new table, where it says so.
+    /// MySQL's reason for copying the table, if it reports one.
     pub copies: Option<&'static str>,
     pub renamed: Option<(String, String)>,
-    /// Columns that actions were about.
+    /// Columns that an action has already referred to.
     pub named: Vec<ColumnId>,
-    /// Columns whose definitions the statement says.
+    /// Columns that the statement redefines.
     pub defined_anew: Vec<ColumnId>,
-    /// Where columns are to stand.
+    /// Pending FIRST and AFTER clauses.
     pub places: Vec<(ColumnId, ColumnPosition)>,
 }
 
 impl Altered {
-    /// Rows have to be stored anew; `way`: what MySQL does.
+    /// Marks the table for a rebuild, for which MySQL would use `algorithm`.
     pub fn store_anew(&mut self, way: Way) {
         self.rewrites = true;
         self.way = self.way.max(way);
     }
 
-    /// MySQL makes a new table, for this reason.
+    /// Marks the table for a rebuild that MySQL would do with ALGORITHM=COPY, for this reason.
     pub fn copy_because(&mut self, reason: &'static str) {
         self.store_anew(Way::Copy);
         self.copies = Some(reason);
     }
 
-    /// Whether there are indexes that were not there before.
+    /// Returns whether any index is added.
     pub fn adds_indexes(&self) -> bool {
         has_others(&self.table, &self.old)
     }
@@ -95,10 +96,17 @@ fn has_others(table: &TableInfo, than: &TableInfo) -> bool {
     table.indexes.iter().any(|index| !has(index.id))
 }
 
+/// # Errors
+///
+/// Fails if an action is invalid, existing rows violate the new definition, or the job times out or is
+/// cancelled.
 pub async fn execute(alter: &AlterTable, ctx: &StatementContext, catalog: &Arc<Catalog>) -> Result<()> {
     run(&alter.table, &alter.actions, ctx, catalog).await
 }
 
+/// # Errors
+///
+/// Fails if the index is invalid, existing rows violate it, or the job times out or is cancelled.
 pub async fn create_index(
     create: &CreateIndex,
     ctx: &StatementContext,
@@ -109,6 +117,9 @@ pub async fn create_index(
     run(&create.table, &actions, ctx, catalog).await
 }
 
+/// # Errors
+///
+/// Fails if the index does not exist or is still needed, or the job times out or is cancelled.
 pub async fn drop_index(drop: &DropIndex, ctx: &StatementContext, catalog: &Arc<Catalog>) -> Result<()> {
     let action = match drop.name.eq_ignore_ascii_case(index::PRIMARY) {
         true => AlterAction::DropPrimaryKey,
@@ -137,7 +148,7 @@ async fn run(
     if let Some(action) = of_some {
         return partitions::execute(action, name, ctx, catalog).await;
     }
-    // What is wrong with the statement itself is said before anything is changed.
+    // Validate the statement before changing anything.
     let schema = catalog.snapshot();
     let present = Arc::new(columns::public_part(&table));
     let wanted = alter_table(&present, actions, Place::of(&schema, &database, ctx), ctx)?;
@@ -148,7 +159,7 @@ async fn run(
     });
     table_options::check_engines(options, None, ctx)?;
     algorithm::check(actions, &wanted)?;
-    // A table without rows is exchanged for another one: no index has to be filled.
+    // An empty table is replaced by a new one, which avoids a backfill.
     let by_rows = wanted.rewrites || wanted.adds_indexes();
     let rows = if by_rows { Rows::of(catalog.client(), &table).await? } else { Rows::Few };
     let begun = Mutex::new(None);
@@ -190,6 +201,11 @@ async fn run(
     Ok(())
 }
 
+/// Looks up a base table that may be altered.
+///
+/// # Errors
+///
+/// Fails if the table does not exist, or is a system table or a view.
 pub fn base_table(schema: &InfoSchema, database: &str, name: &str) -> Result<Arc<TableInfo>> {
     let table = find_table(schema, database, name)?;
     if table.kind == TableKind::System {
@@ -205,6 +221,10 @@ pub fn base_table(schema: &InfoSchema, database: &str, name: &str) -> Result<Arc
 }
 
 /// Applies the actions in order to a copy of the table.
+///
+/// # Errors
+///
+/// Returns the MySQL error of the first invalid action, or of an invalid resulting definition.
 pub fn alter_table(
     table: &Arc<TableInfo>,
     actions: &[AlterAction],
@@ -261,7 +281,7 @@ pub fn alter_table(
     Ok(altered)
 }
 
-/// Hidden columns come and go with the key parts whose values they have, and stand behind the others.
+/// Adds and removes the hidden columns of functional key parts, and moves them after all other columns.
 fn add_key_exprs(altered: &mut Altered, ctx: &StatementContext) -> Result<()> {
     let orphans = key_expr::orphans(&altered.table.columns, &altered.table.indexes);
     let mut next_id = altered.table.next_column_id;
@@ -277,7 +297,7 @@ fn add_key_exprs(altered: &mut Altered, ctx: &StatementContext) -> Result<()> {
     altered.added_indexes = added;
     if next_id != altered.table.next_column_id {
         altered.table.next_column_id = next_id;
-        // MySQL's own reckoning: the first ones are added in place.
+        // As in MySQL, only the first hidden columns can be added in place.
         let has_some = altered.old.columns.iter().any(|column| column.hidden);
         altered.store_anew(if has_some { Way::Copy } else { Way::Inplace });
     }
@@ -363,7 +383,7 @@ fn apply(altered: &mut Altered, action: &AlterAction, ctx: &StatementContext) ->
         A::ConvertCharset { charset, collate } => convert(altered, charset, collate.as_deref()),
         A::Option(option) => set_option(altered, option),
         A::Partition(action) => partitions::apply(altered, action, ctx),
-        // These ask for how it is done, or for what is always so.
+        // These actions only choose how the change is done, or request the existing behavior.
         A::OrderBy(_) | A::Keys { .. } | A::Force | A::Algorithm(_) | A::Lock(_) | A::Validation(_) => Ok(()),
     }
 }
@@ -379,7 +399,7 @@ fn set_option(altered: &mut Altered, option: &TableOption) -> Result<()> {
     }
     if options.charset.is_some() || options.collate.is_some() {
         let (charset, collate) = (options.charset.as_deref(), options.collate.as_deref());
-        // Text columns keep theirs: only columns added later get the new one.
+        // Existing columns keep their collation. The new default applies only to columns added later.
         table.collation = types::collation_of(charset, collate, table.collation)?;
     }
     options.keep(&mut table.options);

@@ -1,7 +1,7 @@
-//! What ALTER TABLE does to partitions.
+//! ALTER TABLE partition management.
 //!
-//! Partitions come, go and change places with tables as their ids do, once nobody uses the table. What gives rows another partition stores
-//! them anew, as any change does that concerns how rows are stored.
+//! Adding, dropping, truncating and exchanging partitions only changes physical IDs, under an exclusive
+//! metadata lock. Actions that move rows between partitions use a table rebuild.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -41,7 +41,11 @@ fn is_by_value(partitioning: &Partitioning) -> bool {
     matches!(partitioning.function.method, PartitionMethod::Range | PartitionMethod::List)
 }
 
-/// Changes a table's definition where its rows are stored anew.
+/// Applies a partition action that requires a rebuild to the target definition.
+///
+/// # Errors
+///
+/// Returns a MySQL partition management error if the action is invalid for the table.
 pub fn apply(altered: &mut Altered, action: &PartitionAction, ctx: &StatementContext) -> Result<()> {
     use PartitionAction as A;
     if let A::By(clause) = action {
@@ -56,7 +60,7 @@ pub fn apply(altered: &mut Altered, action: &PartitionAction, ctx: &StatementCon
             return Ok(());
         }
         A::Rebuild(names) => {
-            // They are as they would be built.
+            // Rebuilding would produce identical partitions, so only the names are validated.
             return named(&partitioning, names).map(drop).ok_or_else(|| wrong_list("REBUILD"));
         }
         A::AddCount(_) if is_by_value(&partitioning) => {
@@ -106,7 +110,7 @@ pub fn apply(altered: &mut Altered, action: &PartitionAction, ctx: &StatementCon
         }
         A::Tablespace(verb) => return Err(Error::not_supported(format!("{verb} PARTITION"))),
         A::By(_) | A::Drop(_) | A::Truncate(_) | A::Exchange { .. } | A::Maintain(..) | A::Analyze(_) => {
-            return Err(Error::internal("not a change of how rows are stored"));
+            return Err(Error::internal("partition action does not rebuild the table"));
         }
     }
     altered.store_anew(Way::Inplace);
@@ -114,7 +118,7 @@ pub fn apply(altered: &mut Altered, action: &PartitionAction, ctx: &StatementCon
     Ok(())
 }
 
-/// New partitions, with as many subpartitions as the others have.
+/// Builds new partitions with the same number of subpartitions as the existing ones.
 fn defined(
     table: &TableInfo,
     partitioning: &Partitioning,
@@ -132,7 +136,7 @@ fn defined(
     Ok(all)
 }
 
-/// Some neighbours become other partitions for the same values.
+/// Implements REORGANIZE PARTITION: replaces adjacent partitions with others that cover the same values.
 fn reorganize(
     table: &TableInfo,
     partitioning: &mut Partitioning,
@@ -174,7 +178,7 @@ fn reorganize(
     Ok(())
 }
 
-/// The places of partitions, among those with keys of their own; `None` if one is missing.
+/// Returns the physical positions of the named partitions, or `None` if one does not exist.
 fn named(partitioning: &Partitioning, names: &PartitionNames) -> Option<Vec<usize>> {
     let places = match names {
         PartitionNames::All => (0..partitioning.physical().count()).collect(),
@@ -187,7 +191,7 @@ fn named(partitioning: &Partitioning, names: &PartitionNames) -> Option<Vec<usiz
     Some(places)
 }
 
-/// Whether an action needs nothing but other ids: it is carried out here.
+/// Returns whether an action only changes physical IDs, so that [`execute`] can run it without a rebuild.
 pub fn is_of_ids(table: &TableInfo, action: &PartitionAction) -> bool {
     match action {
         PartitionAction::Add(_) => table.partitioning.as_ref().is_some_and(is_by_value),
@@ -196,7 +200,11 @@ pub fn is_of_ids(table: &TableInfo, action: &PartitionAction) -> bool {
     }
 }
 
-/// Carries it out.
+/// Executes a metadata-only partition action.
+///
+/// # Errors
+///
+/// Fails if the action is invalid for the table, or on a metadata lock timeout.
 pub async fn execute(
     action: &PartitionAction,
     name: &ObjectName,
@@ -208,7 +216,7 @@ pub async fn execute(
         return exchange((&database, &name.name), partition, table, ctx, catalog).await;
     }
     let find = |schema: &InfoSchema| Ok(vec![found(schema, &database, &name.name)?]);
-    // What is wrong with the statement is said before anybody has to wait.
+    // Validate the statement before blocking other sessions.
     edit(&find(&catalog.snapshot())?[0].1, action, None, ctx)?;
     let names = (database.clone(), name.name.as_str());
     exclusively(ctx, catalog, find, |schema, ids| {
@@ -229,7 +237,8 @@ fn found(schema: &InfoSchema, database: &str, name: &str) -> Result<Found> {
     Ok((entry.info.id, table))
 }
 
-/// The table afterwards, and the ids whose keys are to be removed. New partitions get ids if there are any to be had.
+/// Returns the new definition and the physical IDs whose data must be deleted. New partitions are assigned
+/// IDs only if `ids` is given.
 fn edit(
     table: &TableInfo,
     action: &PartitionAction,
@@ -239,7 +248,7 @@ fn edit(
     let mut table = table.clone();
     let mut partitioning = table.partitioning.clone().ok_or_else(not_partitioned)?;
     let mut gone = Vec::new();
-    // Places of partitions that are new.
+    // Positions of the partitions that need new IDs.
     let mut fresh = Vec::new();
     match action {
         PartitionAction::Add(defs) => {
@@ -276,7 +285,7 @@ fn edit(
             fresh = named(&partitioning, names).ok_or_else(missing)?;
             gone.extend(fresh.iter().map(|place| partitioning.at(*place).id));
         }
-        _ => return Err(Error::internal("not a change of partitions' ids")),
+        _ => return Err(Error::internal("partition action is not metadata-only")),
     }
     if let Some(ids) = ids {
         for place in fresh {
@@ -288,7 +297,7 @@ fn edit(
     Ok((table, gone))
 }
 
-/// A partition and a table change places: each gets the other's rows and entries.
+/// Implements EXCHANGE PARTITION: swaps the rows and index entries of a partition and a table.
 async fn exchange(
     names @ (database, name): (&str, &str),
     partition: &str,
@@ -329,7 +338,7 @@ async fn exchange(
         let partitioning = table.partitioning.as_mut().ok_or_else(not_partitioned)?;
         let place = place_of(partitioning, partition).ok_or(Error::SchemaChanged)?;
         std::mem::swap(&mut partitioning.at_mut(place).id, &mut other.id);
-        // No server has row ids in store for the new ones.
+        // Use new IDs, for which no server has cached row IDs.
         table.id = TableId(fresh.next_id());
         ids = (table.id, other.id);
         let puts = [(*database, table), (*other_database, other)];
@@ -349,7 +358,7 @@ fn place_of(partitioning: &Partitioning, name: &str) -> Option<usize> {
     partitioning.places_of(name).filter(|places| places.len() == 1).map(|places| places.start)
 }
 
-/// Whether a table can take a partition's place.
+/// Checks that a table can be exchanged with a partition.
 fn check_alike(table: &TableInfo, partition: &str, other: &TableInfo) -> Result<()> {
     let partitioning = table.partitioning.as_ref().ok_or_else(not_partitioned)?;
     if other.partitioning.is_some() {
@@ -380,7 +389,7 @@ fn check_alike(table: &TableInfo, partition: &str, other: &TableInfo) -> Result<
     {
         return Err(Error::TablesDifferentMetadata);
     }
-    // Rows and entries are stored under these.
+    // Rows and index entries are encoded with these IDs, so they must match too.
     let ids = |table: &TableInfo| {
         let columns: Vec<_> = table.columns.iter().map(|column| column.id).collect();
         (columns, table.indexes.iter().map(|index| index.id).collect::<Vec<_>>())
@@ -393,7 +402,7 @@ fn check_alike(table: &TableInfo, partition: &str, other: &TableInfo) -> Result<
     }
 }
 
-/// Whether all rows of a table belong to a partition.
+/// Checks that all rows of `other` belong in the partition.
 async fn check_rows(
     table: &TableInfo,
     partition: &str,

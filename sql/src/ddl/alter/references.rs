@@ -1,4 +1,4 @@
-//! What expressions in a table's definition refer to, when the table is altered.
+//! Checks the column references of stored expressions when a table is altered.
 
 use super::Altered;
 use super::algorithm::Way;
@@ -10,7 +10,8 @@ fn id(table: &TableInfo, name: &str) -> Option<ColumnId> {
     table.column_offset(name).map(|offset| table.columns[offset].id)
 }
 
-/// Whether rows are computed or judged by `DEFAULT(column)`, and that is another one now.
+/// Returns whether a generated column or CHECK constraint uses `DEFAULT(column)` of a column whose default
+/// has changed.
 fn reads_changed_default(old: &TableInfo, new: &TableInfo) -> Result<bool> {
     let computed = new.columns.iter().filter_map(|column| Some(&column.generated.as_ref()?.expr));
     let checked = new.checks.iter().filter(|check| check.enforced).map(|check| &check.expr);
@@ -25,7 +26,12 @@ fn reads_changed_default(old: &TableInfo, new: &TableInfo) -> Result<bool> {
     Ok(false)
 }
 
-/// Columns that expressions name stay the same under their names, unless the statement says the expression anew.
+/// Checks that columns referenced by expressions are not dropped or renamed, unless the statement also
+/// redefines the expression.
+///
+/// # Errors
+///
+/// Returns error 3959 or 3766, `KeyPartNeedsColumn` or `GeneratedNeedsColumn`.
 pub fn check_kept(altered: &mut Altered) -> Result<()> {
     let (old, new) = (altered.old.clone(), &altered.table);
     let moved = |names: Vec<String>| names.into_iter().find(|name| id(&old, name) != id(new, name));
@@ -43,7 +49,7 @@ pub fn check_kept(altered: &mut Altered) -> Result<()> {
         let is_anew = altered.defined_anew.contains(&column.id);
         if let Some(name) = moved(generated::references(before)?) {
             match (is_anew, column.hidden) {
-                // The same text may mean another column now.
+                // The same text may now refer to a different column.
                 (true, _) => recomputed = true,
                 (false, true) => return Err(Error::KeyPartNeedsColumn { column: name }),
                 (false, false) => return Err(Error::GeneratedNeedsColumn { column: name }),

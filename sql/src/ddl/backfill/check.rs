@@ -1,4 +1,5 @@
-//! Whether the values of a unique index are unique although writers did not see all entries for a while: see the module above.
+//! Uniqueness check after a backfill by ingestion, during which writers could not see all entries. See the
+//! parent module.
 
 use std::collections::BTreeSet;
 
@@ -17,13 +18,17 @@ use rutile_catalog::table::{Handle, index, row};
 use rutile_error::{Error, Result};
 use rutile_planner::context::StatementContext;
 
-/// Keys looked at at a time.
+/// Number of keys checked concurrently.
 const PARALLEL: usize = 16;
-/// How often a key is looked at again after conflicts.
+/// Maximum number of attempts to repair a key after write conflicts.
 const ATTEMPTS_MAX: usize = 100;
 
-/// Looks at every key that was written while the index was filled in. An entry that a row has lost to another row, which has given the value up
-/// since, is written again.
+/// Checks every unique index key written during the backfill. Restores an entry that was deleted on behalf of
+/// another row that briefly had the same value.
+///
+/// # Errors
+///
+/// Returns `DupEntry` if two rows have the same key. Also fails on cancellation or a storage error.
 pub async fn settle(unsettled: Unsettled, table: &TableInfo, ctx: &StatementContext) -> Result<()> {
     let (client, eval) = (&ctx.client, &*ctx.eval);
     let now = client.snapshot(client.timestamp().await?);
@@ -31,7 +36,7 @@ pub async fn settle(unsettled: Unsettled, table: &TableInfo, ctx: &StatementCont
     for index in unsettled.indexes.iter().filter(|index| index.unique) {
         let judge = Judge { unsettled: &unsettled, table, index, eval, client };
         let all = index::index_range(table, index);
-        // Removed entries may lie before the first one that is there.
+        // Deleted entries may precede the first live entry.
         let mut parts = sample::cut(&now, all.clone(), threads).await?;
         match parts.first_mut() {
             Some(first) => first.start = all.start,
@@ -50,7 +55,7 @@ struct Judge<'a> {
     client: &'a Client,
 }
 
-/// What is under a key, and what should be.
+/// The stored and the expected value of an index key, and the keys of the rows involved.
 struct Verdict {
     rows: Vec<Bytes>,
     stored: Option<Bytes>,
@@ -88,7 +93,7 @@ impl Judge<'_> {
                 result => return result,
             }
         }
-        Err(Error::internal("the entries of an index do not settle"))
+        Err(Error::internal("index entries did not converge during backfill"))
     }
 
     async fn correct(&self, key: &Bytes) -> Result<()> {
@@ -109,10 +114,10 @@ impl Judge<'_> {
         Ok(())
     }
 
-    /// Looks at all rows that the key's versions name.
+    /// Computes the expected entry from all rows that the key's versions point to.
     async fn judge(&self, view: &ReadView, key: &Bytes) -> Result<Verdict> {
         let (table, index) = (self.table, self.index);
-        // First: this read waits for commits under way, which the list of versions does not.
+        // Read first: a get waits for in-flight commits, but listing versions does not.
         let stored = view.get(key).await?;
         let versions = self.client.values_since(key, self.unsettled.snapshot.ts()).await?;
         let handle = |value: &Bytes| index::handle_of_entry(table, index, key, value);

@@ -1,16 +1,20 @@
-//! Fills an index in use with the entries of the rows that there are, past transactions.
+//! Index backfill by SST ingestion: adds the index entries of existing rows while the table is in use,
+//! bypassing transactions.
 //!
-//! By then everybody who writes rows writes their entries as well. The rows are read at one timestamp S, their entries sorted and
-//! committed at S as table files (see `rutile_client`'s `ingest`): whatever is written to an entry's key meanwhile or afterwards has a later
-//! timestamp, and lies above. The snapshot at S stays open until the end, so that no deletion above S is collected before its entry is there.
+//! All writers already maintain the index at this point. The rows are read at one timestamp S, and their
+//! entries are sorted and ingested as SST files committed at S (see `ingest` in `rutile_client`). Any
+//! concurrent or later write to an entry has a later timestamp and takes precedence. The snapshot at S is
+//! held until the end, so that GC cannot remove a deletion above S before the entry below it is ingested.
 //!
-//! A unique index needs more. Two rows that both were there at S meet in the merge. But until the files are taken in, a writer does
-//! not see the entries of older rows: it may give a value a second time, and whoever changes one of the two rows takes the entry away from
-//! the other. So once the files are in, and all transactions that may not have seen them have ended, [`check::settle`] looks at
-//! every key written since S within the files' ranges, and at the rows that its versions name.
+//! A unique index needs an extra check. Duplicates among the rows at S collide in the merge. But until the
+//! files are ingested, writers cannot see the entries of older rows: a writer may insert a duplicate value,
+//! and a later change to either row deletes the other row's entry. So after ingestion, once all transactions
+//! that may have missed the entries have ended, `check::verify_unique` examines every index key written since
+//! S and the rows that its versions point to.
 //!
-//! Large tables are filled in piece by piece, and another server goes on with those that are left: for unique indexes at the same S
-//! ([`Progress::anchored`]), for others at any. The other SQL servers take [`shares`] of large pieces.
+//! Large tables are backfilled range by range, and another server can resume with the remaining ranges: at
+//! the same S for unique indexes (`Progress::checkpoint_ts`), at any timestamp otherwise. Large ranges are
+//! split into `subtasks` for the other SQL servers.
 
 pub mod check;
 pub mod pieces;
@@ -40,15 +44,15 @@ use rutile_executor::bulk::sort::{Chunk, Merge, Sorted};
 use rutile_executor::bulk::{MEMORY_BYTES_MAX, Pace, blocking, spill};
 use rutile_planner::context::StatementContext;
 
-/// Tables with fewer rows are filled in by transactions.
+/// Tables with fewer rows are backfilled with transactions.
 const ROWS_MIN: usize = 2048;
-/// What [`fill`] leaves to [`check::settle`]: holds the snapshot that the rows were read at.
+/// A uniqueness check that [`fill`] leaves to `check::verify_unique`. Holds the backfill snapshot.
 pub struct Unsettled {
     snapshot: Snapshot,
     indexes: Vec<Arc<IndexInfo>>,
 }
 
-/// Whether a table has so few rows that transactions are as fast.
+/// Returns whether a table is small enough for transactional backfill to be just as fast.
 async fn is_small(table: &TableInfo, client: &Client) -> Result<bool> {
     if table.id.is_temporary() {
         return Ok(true);
@@ -58,8 +62,13 @@ async fn is_small(table: &TableInfo, client: &Client) -> Result<bool> {
     Ok(snapshot.scan(row::row_range(table.id), options).collect().await?.len() < ROWS_MIN)
 }
 
-/// Writes the entries of all rows that `progress` does not have as finished. Everybody must write to the indexes by now. What it
-/// answers is to be settled once all transactions have ended that use the table since before then.
+/// Backfills the ranges that `progress` does not record as finished. All writers must already maintain the
+/// indexes. A returned check must be run after all transactions that used the table before this call have
+/// ended.
+///
+/// # Errors
+///
+/// Returns `DupEntry` if existing rows violate a unique index. Also fails on cancellation or a storage error.
 pub async fn fill(
     job: JobId,
     table: &Arc<TableInfo>,
@@ -74,7 +83,7 @@ pub async fn fill(
     let all = row::row_range(table.id);
     let mut pieces = Pieces::new(all.clone(), progress, &ctx.client);
     if !indexes.iter().any(|index| index.unique) {
-        // Nothing has to be checked between their pieces.
+        // Non-unique indexes need no cross-range check.
         pieces.begin_small();
         while let Some(piece) = pieces.next().await? {
             let filling =
@@ -102,7 +111,7 @@ fn indexes_of(table: &TableInfo, ids: &[IndexId]) -> Vec<Arc<IndexInfo>> {
     ids.iter().filter_map(|id| table.indexes.iter().find(|info| info.id == *id).cloned()).collect()
 }
 
-/// One timestamp's work.
+/// A backfill at one timestamp.
 struct Filling<'a> {
     table: &'a Arc<TableInfo>,
     entries: Arc<Entries>,
@@ -128,7 +137,7 @@ impl<'a> Filling<'a> {
 
     async fn piece(&self, rows: KeyRange) -> Result<Filled> {
         let mut filled = Filled::default();
-        // Charged until all is taken in.
+        // Memory stays charged until all entries are ingested.
         let mut held = self.ctx.memory.reserve();
         let before = self.progress.rows().0;
         let gathered = self.gather(rows, &mut held).await?;
@@ -143,7 +152,8 @@ impl<'a> Filling<'a> {
         Ok(filled)
     }
 
-    /// Two rows of different pieces that have a value in common have one entry: then there are fewer than came of the pieces.
+    /// Detects duplicates across ranges. They collapse into one entry, so the index has fewer entries than
+    /// were written.
     async fn check_pieces(&self, all: KeyRange) -> Result<()> {
         let wanted = self.progress.anchor().and_then(|anchor| anchor.entries.get(&self.table.id.0).copied());
         let mut there = 0;
@@ -151,13 +161,13 @@ impl<'a> Filling<'a> {
             there += count(&self.snapshot, index::index_range(self.table, index), self.ctx).await?;
         }
         if wanted != Some(there) {
-            // In one piece they meet.
+            // Backfill again as one range, so that the duplicates collide and are reported.
             self.piece(all).await?;
         }
         Ok(())
     }
 
-    /// The entries of a range of rows, index by index.
+    /// Scans a row range and returns its sorted entries for each index.
     async fn gather(&self, rows: KeyRange, held: &mut Reservation) -> Result<Vec<Vec<Sorted>>> {
         let memory_max = MEMORY_BYTES_MAX.min(self.ctx.memory.quota_bytes() / 3);
         let mut all: Vec<Vec<Sorted>> = self.indexes.iter().map(|_| Vec::new()).collect();
@@ -196,7 +206,7 @@ impl<'a> Filling<'a> {
         Ok(all)
     }
 
-    /// Sends the entries of one index to the stores, file by file. Says how many they are.
+    /// Ingests the entries of one index and returns their number.
     async fn take_in(&self, index: &IndexInfo, merge: Merge) -> Result<u64> {
         match files::take_in(merge, self.ts, self.ctx).await? {
             Taken::Twice(entry) => Err(self.duplicate(index, &entry).await?),
@@ -204,17 +214,21 @@ impl<'a> Filling<'a> {
         }
     }
 
-    /// Two rows have this entry's key.
+    /// Builds the duplicate entry error for an entry whose key occurs twice.
     async fn duplicate(&self, index: &IndexInfo, entry: &KvPair) -> Result<Error> {
         let handle = index::handle_of_entry(self.table, index, &entry.key, &entry.value)?;
         let stored = self.snapshot.get(&row::row_key(self.table.id, &handle)).await?;
-        let stored = stored.ok_or_else(|| Error::internal("an entry without its row"))?;
+        let stored = stored.ok_or_else(|| Error::internal("index entry has no row"))?;
         let row = row::decode_row(&self.ctx.eval, self.table, &handle, &stored)?;
         Ok(index::duplicate(self.table, index, &row))
     }
 }
 
-/// How many keys a range has.
+/// Counts the keys in a range.
+///
+/// # Errors
+///
+/// Fails on cancellation or a storage error.
 pub async fn count(snapshot: &Snapshot, range: KeyRange, ctx: &StatementContext) -> Result<u64> {
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     let parts = sample::cut(snapshot, range, 2 * threads).await?;

@@ -1,4 +1,5 @@
-//! Cuts long work over a range of keys into pieces: what is done of it stays done when its server goes.
+//! Splits long-running work on a key range into smaller ranges, so that finished ranges survive a job
+//! failover.
 
 use std::time::{Duration, Instant};
 
@@ -8,16 +9,16 @@ use rutile_client::{Client, KeyRange};
 use crate::ddl::job::progress::Progress;
 use rutile_error::Result;
 
-/// Regions of the first piece: most tables have fewer.
+/// Number of regions in the first range. Most tables have fewer.
 const REGIONS: usize = 16;
-/// The same where more pieces cost nothing.
+/// Number of regions in the first range when extra ranges cost nothing.
 const REGIONS_FEW: usize = 2;
-/// At a time so many regions' rows are gathered and sorted.
+/// Maximum number of regions whose rows are scanned and sorted at once.
 const REGIONS_MAX: usize = 64;
-/// How long a piece is to take, about: so much can be lost.
+/// Target duration of one range, which bounds the work lost in a failover.
 const PIECE: Duration = Duration::from_secs(20);
 
-/// The pieces of a range that are not finished.
+/// Yields the unfinished parts of a key range.
 pub struct Pieces<'a> {
     all: KeyRange,
     progress: &'a Progress,
@@ -27,17 +28,21 @@ pub struct Pieces<'a> {
 }
 
 impl<'a> Pieces<'a> {
-    /// Each piece has to be noted in `progress` before the next one is asked for.
+    /// Creates a splitter. Each range must be recorded in `progress` before the next one is requested.
     pub fn new(all: KeyRange, progress: &'a Progress, client: &'a Client) -> Pieces<'a> {
         Pieces { all, progress, client, regions: REGIONS, begun: None }
     }
 
-    /// The first piece is one that is finished soon.
+    /// Starts with a small range that finishes quickly.
     pub fn begin_small(&mut self) {
         self.regions = REGIONS_FEW;
     }
 
-    /// The next one.
+    /// Returns the next range, sized by the duration of the previous one.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the regions cannot be looked up.
     pub async fn next(&mut self) -> Result<Option<KeyRange>> {
         if let Some(begun) = self.begun.replace(Instant::now()) {
             let wanted = PIECE.as_secs_f64() / begun.elapsed().as_secs_f64().max(0.001);

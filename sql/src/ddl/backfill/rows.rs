@@ -1,9 +1,10 @@
-//! Fills indexes by small optimistic transactions that also check the rows' keys: a row changed meanwhile makes the batch conflict and run
-//! again.
+//! Transactional index backfill. Small optimistic transactions write the entries and lock the row keys, so a
+//! concurrent row change makes the batch conflict and retry.
 //!
-//! Until a row has its entry in a unique index, a writer may give its value to another row; whoever then changes one of the two takes the entry
-//! away from the other. So unique indexes are compared with the rows afterwards, and mended, until they are complete at one timestamp: from
-//! then on writers see every value that is taken.
+//! Until a row has its entry in a unique index, a writer may give the same value to another row, and a later
+//! change to either row deletes the other row's entry. Unique indexes are therefore compared with the rows
+//! afterwards and repaired until they are complete at one timestamp. From then on, writers see every existing
+//! value.
 
 use std::sync::Arc;
 
@@ -22,10 +23,14 @@ use rutile_planner::context::StatementContext;
 
 /// Rows per transaction.
 const BATCH_ROWS: usize = 256;
-/// How often a batch is run again after conflicts.
+/// Maximum number of retries of a batch after write conflicts.
 const ATTEMPTS_MAX: usize = 100;
 
-/// Writes the entries of all rows that `progress` does not have as finished.
+/// Backfills the ranges that `progress` does not record as finished.
+///
+/// # Errors
+///
+/// Returns `DupEntry` if existing rows violate a unique index. Also fails on cancellation or a storage error.
 pub async fn fill(
     table: &TableInfo,
     indexes: &[IndexId],
@@ -54,7 +59,7 @@ struct Filling<'a> {
     ctx: &'a StatementContext,
 }
 
-/// An entry that a row is to have.
+/// An index entry that a row must have.
 struct Wanted<'a> {
     index: &'a IndexInfo,
     entry: Entry,
@@ -63,7 +68,7 @@ struct Wanted<'a> {
 }
 
 impl<'a> Filling<'a> {
-    /// Writes entries again that rows have lost, until none has.
+    /// Rewrites missing unique index entries until none are missing.
     async fn settle(&self) -> Result<()> {
         if self.indexes.is_empty() || self.table.id.is_temporary() {
             return Ok(());
@@ -87,10 +92,10 @@ impl<'a> Filling<'a> {
                 return Ok(());
             }
         }
-        Err(Error::internal("the entries of an index do not settle"))
+        Err(Error::internal("index entries did not converge during backfill"))
     }
 
-    /// Writes the entries of a range of rows, and tells of each batch how many rows it had, and which.
+    /// Backfills a row range. Calls `done` with the row count and key range of each batch.
     async fn range(&self, mut range: KeyRange, done: impl Fn(u64, KeyRange)) -> Result<()> {
         let mut attempts = 0;
         while !range.is_empty() {
@@ -108,7 +113,8 @@ impl<'a> Filling<'a> {
         Ok(())
     }
 
-    /// Writes the entries of the first rows of a range; gives their number, and where the next batch begins.
+    /// Backfills the first batch of rows in `range`. Returns their number and the start key of the next
+    /// batch.
     async fn batch(&self, range: &KeyRange) -> Result<(u64, Bytes)> {
         let txn =
             self.ctx.client.begin(TxnOptions { mode: TxnMode::Optimistic, ..TxnOptions::default() }).await?;

@@ -1,4 +1,4 @@
-//! Rows as the stores read them, and the index entries that they have.
+//! The backfill scan: reads the indexed columns through the coprocessor and encodes index entries.
 
 use std::sync::Arc;
 
@@ -23,21 +23,21 @@ use rutile_error::{Error, Result};
 use rutile_executor::bulk::sort::{Chunk, ChunkBuilder};
 use rutile_planner::plan::logical::row_key_type;
 
-/// Bytes that all entries of one index begin with.
+/// Length of the key prefix shared by all entries of one index.
 pub const COMMON_LEN: usize = PREFIX_LEN + 8;
 
-/// Makes entries of rows.
+/// Encodes index entries from scanned rows.
 pub struct Entries {
     table: Arc<TableInfo>,
     indexes: Vec<Arc<IndexInfo>>,
-    /// The columns that the entries are made of; what tells the handle follows them.
+    /// Offsets of the indexed columns. In scan results the handle follows them.
     offsets: Vec<usize>,
-    /// In UTC, as TIMESTAMP columns are stored.
+    /// Uses UTC, the time zone of stored TIMESTAMP values.
     eval: Arc<EvalContext>,
 }
 
 impl Entries {
-    /// For these indexes of a table.
+    /// Creates an encoder for these indexes of a table.
     pub fn new(table: &Arc<TableInfo>, indexes: Vec<Arc<IndexInfo>>, eval: &EvalContext) -> Self {
         let mut offsets: Vec<usize> =
             indexes.iter().flat_map(|index| index.columns.iter().map(|part| part.offset)).collect();
@@ -47,7 +47,11 @@ impl Entries {
         Entries { table: Arc::clone(table), indexes, offsets, eval }
     }
 
-    /// What the stores are asked for.
+    /// Builds the coprocessor request that scans the indexed columns and the handle.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a column's original default cannot be converted.
     pub fn computation(&self) -> Result<Computation> {
         let mut columns = Vec::with_capacity(self.offsets.len() + 1);
         for &offset in &self.offsets {
@@ -84,10 +88,14 @@ impl Entries {
         }
     }
 
-    /// How many rows a store's answer has, and their sorted entries, index by index.
+    /// Decodes a coprocessor response. Returns its row count and the sorted entries for each index.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the response is malformed or carries an error, or an entry cannot be encoded.
     pub fn of_page(&self, page: Bytes) -> Result<(u64, Vec<Chunk>)> {
         let answer = copr::Answer::decode(page)
-            .map_err(|e| Error::internal(format!("a store's answer cannot be read: {e}")))?;
+            .map_err(|e| Error::internal(format!("failed to decode a coprocessor response: {e}")))?;
         if let Some(error) = answer.error {
             return Err(wire::decode_error(error).into());
         }
@@ -122,7 +130,7 @@ impl Entries {
                 (None, Some(keys)) => Some(row::handle_of_row_key(&self.table, keys.value(i))?),
                 (None, None) => None,
             };
-            let handle = handle.ok_or_else(|| Error::internal("a row without its handle"))?;
+            let handle = handle.ok_or_else(|| Error::internal("scanned row has no handle"))?;
             for ((index, key), chunk) in self.indexes.iter().zip(&mut entry_keys).zip(&mut *chunks) {
                 for seen in Seen::of(&self.table, index, &row).rows() {
                     key.truncate(COMMON_LEN);

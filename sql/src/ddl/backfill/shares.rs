@@ -1,7 +1,8 @@
-//! All SQL servers fill an index together: the job's server gives each of the others some regions of a piece.
+//! Distributed backfill: the job owner assigns some regions of each range to every other SQL server.
 //!
-//! Shares are noted in the catalog, where each server finds its own and says what came of it. The job's server holds the snapshot, and
-//! does a share itself whose server fails or goes silent. To fill a range twice at one timestamp does no harm: it is the same entries.
+//! Subtasks are stored in the catalog, where each server finds its own and reports the result. The job owner
+//! holds the snapshot, and runs a subtask itself if its server fails or becomes unresponsive. Backfilling a
+//! range twice at the same timestamp is harmless because it writes the same entries.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -20,16 +21,16 @@ use rutile_catalog::model::job::{Filled, JobId, Share, Shares};
 use rutile_error::panic::contained;
 use rutile_error::{Error, Result};
 
-/// Fewer regions are done before another server has heard of them.
+/// Minimum number of regions per subtask. Fewer would finish locally before another server noticed them.
 const REGIONS_MIN: usize = 2;
-/// How often the job's server looks what has become of a share.
+/// Interval at which the job owner polls a subtask.
 const LOOK: Duration = Duration::from_millis(100);
 
 impl Filling<'_> {
-    /// Fills a piece in, with the other servers where it is large. Answers in how many parts, too.
+    /// Backfills a range, distributing it if it is large. Also returns the number of parts.
     pub(super) async fn shared(&self, job: JobId, piece: &KeyRange) -> Result<(Filled, usize)> {
         let catalog =
-            self.ctx.catalog.as_deref().ok_or_else(|| Error::internal("a job without a catalog"))?;
+            self.ctx.catalog.as_deref().ok_or_else(|| Error::internal("DDL job has no catalog"))?;
         let (own, shares) = self.divide(piece, catalog).await?;
         if shares.is_empty() {
             return Ok((self.piece(own).await?, 1));
@@ -45,13 +46,13 @@ impl Filling<'_> {
             Ok((all, 1 + shares.len()))
         };
         let all = all.await;
-        // The others stop, too, if this server does.
+        // Remove the subtasks even after a failure, so that the other servers stop too.
         edit(job, &self.ctx.client, |noted| noted.retain(|server, share| shares.get(server) != Some(share)))
             .await?;
         all
     }
 
-    /// This server's rows of a piece, and those of others.
+    /// Splits a range into this server's part and subtasks for the other servers.
     async fn divide(&self, piece: &KeyRange, catalog: &Catalog) -> Result<(KeyRange, Shares)> {
         let regions = self.ctx.client.regions(piece).await?;
         let (mut own, mut shares) = (piece.clone(), Shares::new());
@@ -70,7 +71,7 @@ impl Filling<'_> {
         Ok((own, shares))
     }
 
-    /// What came of a share, there or, after all, here.
+    /// Waits for the result of a subtask, running it locally if its server fails.
     async fn await_share(&self, job: JobId, server: u64, share: &Share, catalog: &Catalog) -> Result<Filled> {
         loop {
             self.ctx.check_cancelled()?;
@@ -93,7 +94,7 @@ fn range_of(share: &Share) -> KeyRange {
     KeyRange::new(share.rows.0.clone(), share.rows.1.clone())
 }
 
-/// Changes what is noted of a job's shares.
+/// Atomically updates the stored subtasks of a job.
 async fn edit(job: JobId, client: &Client, edit: impl Fn(&mut Shares)) -> Result<()> {
     loop {
         let txn = client.begin(TxnOptions::default()).await?;
@@ -107,11 +108,11 @@ async fn edit(job: JobId, client: &Client, edit: impl Fn(&mut Shares)) -> Result
     }
 }
 
-/// Does this server's shares of others' jobs.
+/// Runs the subtasks that other servers' jobs assign to this server.
 #[derive(Default)]
 pub struct Helper(HashMap<JobId, Helping>);
 
-/// Stops when it is dropped.
+/// A running subtask, which stops when dropped.
 struct Helping {
     share: Share,
     progress: Arc<Progress>,
@@ -125,7 +126,11 @@ impl Drop for Helping {
 }
 
 impl Helper {
-    /// Begins the shares that these jobs have for this server, and ends all others.
+    /// Starts the subtasks that `jobs` assign to this server and stops all others.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the subtasks cannot be read.
     pub async fn look(&mut self, jobs: Vec<JobId>, host: &Host) -> Result<()> {
         self.0.retain(|job, helping| jobs.contains(job) && !helping.task.is_finished());
         for job in jobs {
@@ -144,12 +149,13 @@ impl Helper {
     }
 }
 
-/// Does a share and says so. One that fails is given back: the job's server meets the error itself, if it lies in the rows.
+/// Runs a subtask and reports its result. A failed subtask is handed back, so the job owner hits the error
+/// itself if the data caused it.
 async fn help(job: JobId, share: Share, progress: Arc<Progress>, host: Host) {
-    let filled = contained("share of a schema change", fill(job, &share, &progress, &host)).await;
+    let filled = contained("backfill subtask", fill(job, &share, &progress, &host)).await;
     match &filled {
-        Ok(filled) => tracing::info!(job = job.0, rows = filled.rows, "has filled in its share of an index"),
-        Err(error) => tracing::info!(job = job.0, code = error.code(), "gives its share of an index back"),
+        Ok(filled) => tracing::info!(job = job.0, rows = filled.rows, "backfill subtask finished"),
+        Err(error) => tracing::info!(job = job.0, code = error.code(), "backfill subtask failed; returning it to the job owner"),
     }
     let (own, filled) =
         (host.catalog.server_id(), filled.ok().map(|filled| Filled { overlapped: true, ..filled }));
@@ -160,7 +166,7 @@ async fn help(job: JobId, share: Share, progress: Arc<Progress>, host: Host) {
         }
     };
     if let Err(error) = edit(job, host.catalog.client(), tell).await {
-        tracing::info!(job = job.0, %error, "a share of an index will be done again");
+        tracing::info!(job = job.0, %error, "failed to report a backfill subtask; it will be rerun");
     }
 }
 
@@ -170,7 +176,7 @@ async fn fill(job: JobId, share: &Share, progress: &Progress, host: &Host) -> Re
     let work = job.and_then(|job| job.work).ok_or(Error::SchemaChanged)?;
     let ctx = host.context(&work.settings, progress);
     let (_, present) = ctx.schema.table_by_id(work.old.id).ok_or(Error::SchemaChanged)?;
-    // A copy is in no schema yet.
+    // The target of a rebuild is not in the schema yet.
     let table = if work.anew { &work.target } else { present }
         .physical_tables()
         .find(|table| table.id == share.table);

@@ -8,7 +8,11 @@ use rutile_parser::{IDENT_LENGTH_MAX, ast};
 
 use super::expression;
 
-/// Adds a constraint to a table's description.
+/// Adds a CHECK constraint to a table definition.
+///
+/// # Errors
+///
+/// Fails if the name is a duplicate (3822), a column is unknown, or the expression is not allowed (3814).
 pub fn add(
     table: &mut TableInfo,
     name: Option<&String>,
@@ -36,7 +40,11 @@ pub fn add(
     Ok(())
 }
 
-/// The constraints in a column's definition.
+/// Adds the CHECK constraints declared in a column definition.
+///
+/// # Errors
+///
+/// Fails if a constraint is invalid; see [`add`].
 pub fn all_of_column(table: &mut TableInfo, def: &ast::ColumnDef, ctx: &EvalContext) -> Result<()> {
     for option in &def.options {
         if let ast::ColumnOption::Check { name, expr, text, enforced } = option {
@@ -46,7 +54,7 @@ pub fn all_of_column(table: &mut TableInfo, def: &ast::ColumnDef, ctx: &EvalCont
     Ok(())
 }
 
-/// What is not the same for every evaluation, or looks at more than the row.
+/// Returns the error message suffix if the expression is nondeterministic or reads anything besides the row.
 fn disallowed(expr: &ast::Expr) -> Option<String> {
     if expression::has_subquery(expr) || expression::has_variable(expr) {
         return Some(String::new());
@@ -54,7 +62,7 @@ fn disallowed(expr: &ast::Expr) -> Option<String> {
     expression::changing_function(expr).map(|name| format!(": {name}"))
 }
 
-/// `t_chk_2`
+/// Generates a constraint name such as `t_chk_2`.
 fn generated_name(table: &TableInfo) -> Result<String> {
     let prefix = format!("{}_chk_", table.name.to_lowercase());
     let number = |check: &CheckInfo| check.name.to_lowercase().strip_prefix(&prefix)?.parse::<u64>().ok();
@@ -63,7 +71,11 @@ fn generated_name(table: &TableInfo) -> Result<String> {
     if name.chars().count() > IDENT_LENGTH_MAX { Err(Error::TooLongIdent { name }) } else { Ok(name) }
 }
 
-/// The constraints of a table that is made like another one are named after it.
+/// Regenerates all constraint names from the table name, for CREATE TABLE … LIKE.
+///
+/// # Errors
+///
+/// Returns `TooLongIdent` if a generated name is too long.
 pub fn name_anew(table: &mut TableInfo) -> Result<()> {
     for check in std::mem::take(&mut table.checks) {
         table.checks.push(CheckInfo { name: generated_name(table)?, ..check });
@@ -72,17 +84,21 @@ pub fn name_anew(table: &mut TableInfo) -> Result<()> {
     Ok(())
 }
 
-/// Where the constraint of this name stands.
+/// Returns the position of the constraint with this name.
 pub fn position(table: &TableInfo, name: &str) -> Option<usize> {
     table.checks.iter().position(|check| check.name.eq_ignore_ascii_case(name))
 }
 
-/// The error of a name that no constraint has.
+/// Returns the error for an unknown constraint name (3821).
 pub fn missing(name: &str) -> Error {
     Error::CheckConstraintNotFound { name: name.to_owned() }
 }
 
-/// A column goes, and with it the constraints that read no other.
+/// Drops the constraints that reference only `column`, which is being dropped.
+///
+/// # Errors
+///
+/// Fails if a stored expression cannot be parsed.
 pub fn drop_with_column(table: &mut TableInfo, column: &str) -> Result<()> {
     let mut kept = Vec::with_capacity(table.checks.len());
     for check in std::mem::take(&mut table.checks) {

@@ -13,12 +13,12 @@ use super::expression::{self, Owner};
 use super::generated;
 use crate::ddl::types;
 
-/// A column as defined, with the key attributes that belong to the table.
+/// A column built from its definition, with the key attributes that become table indexes.
 pub struct BuiltColumn {
     pub info: ColumnInfo,
     pub primary: bool,
     pub unique: bool,
-    /// NULL was written, which a primary key does not allow.
+    /// Whether NULL was declared explicitly, which a primary key does not allow.
     pub explicit_null: bool,
 }
 
@@ -29,12 +29,16 @@ impl BuiltColumn {
     }
 }
 
-/// A session's context in which a value that does not fit is an error.
+/// Returns a copy of the session's context in which invalid values are errors.
 pub fn strict_context(session: &EvalContext) -> EvalContext {
     EvalContext { on_bad_value: OnBadValue::Fail, ..session.for_folding() }
 }
 
 /// Builds a column. `table` is the table's collation.
+///
+/// # Errors
+///
+/// Fails if the name, type, attributes or default are invalid.
 pub fn build(def: &ColumnDef, id: ColumnId, table: Collation, ctx: &EvalContext) -> Result<BuiltColumn> {
     check_name(&def.name)?;
     let collate = def.options.iter().rev().find_map(|option| match option {
@@ -84,7 +88,7 @@ pub fn build(def: &ColumnDef, id: ColumnId, table: Collation, ctx: &EvalContext)
     Ok(column)
 }
 
-/// The column's type. Without strict mode a VARCHAR that is too long becomes TEXT.
+/// Resolves the column's type. In non-strict mode, a VARCHAR that is too long becomes TEXT.
 fn column_type(
     def: &ColumnDef,
     collate: Option<&str>,
@@ -134,7 +138,7 @@ fn apply_attribute(column: &mut BuiltColumn, option: &ColumnOption) -> Result<()
         }
         ColumnOption::Invisible => info.invisible = true,
         ColumnOption::Visible => info.invisible = false,
-        // These are looked at elsewhere, or change nothing.
+        // These options are handled elsewhere or have no effect.
         ColumnOption::Check { .. }
         | ColumnOption::Generated { .. }
         | ColumnOption::References(_)
@@ -159,7 +163,11 @@ fn check_auto_increment(info: &ColumnInfo) -> Result<()> {
     Ok(())
 }
 
-/// Names of columns may not end in blanks or be empty.
+/// Checks that a column name is not empty, has no trailing space and contains no NUL.
+///
+/// # Errors
+///
+/// Returns `WrongColumnName` for an invalid name.
 pub fn check_name(name: &str) -> Result<()> {
     if name.is_empty() || name.ends_with(' ') || name.contains('\0') {
         return Err(Error::WrongColumnName { column: name.into() });
@@ -167,7 +175,7 @@ pub fn check_name(name: &str) -> Result<()> {
     Ok(())
 }
 
-/// Whether an expression is `CURRENT_TIMESTAMP` with the column's own number of digits.
+/// Returns whether the expression is `CURRENT_TIMESTAMP` with the column's fractional-second precision.
 fn now_fits(info: &ColumnInfo, expr: &Expr) -> bool {
     if !matches!(info.ty.tp, MysqlType::DateTime | MysqlType::Timestamp) {
         return false;
@@ -187,7 +195,11 @@ fn is_now(call: &Function) -> bool {
         .any(|name| call.name.eq_ignore_ascii_case(name))
 }
 
-/// The stored form of a DEFAULT clause.
+/// Converts a DEFAULT clause to its stored form.
+///
+/// # Errors
+///
+/// Returns `InvalidDefault` or `BlobCantHaveDefault`, or fails if a default expression is not allowed.
 pub fn default_of(
     info: &ColumnInfo,
     expr: &Expr,
@@ -226,7 +238,7 @@ pub fn default_of(
     Ok(ColumnDefault::constant(&stored, &info.ty))
 }
 
-/// The value of a literal, signed or not.
+/// Returns the value and type of an optionally signed literal.
 fn literal_datum(expr: &Expr) -> Option<(Datum, FieldType)> {
     let number = |text: &str, negative: bool| {
         let decimal = Decimal::parse(text)?;
@@ -282,7 +294,7 @@ fn text_datum(value: &[u8], charset: Option<&str>) -> Option<(Datum, FieldType)>
             let ty = FieldType::varchar(text.chars().count() as u32, collation);
             Some((Datum::String(text.into_owned()), ty))
         }
-        // Bytes that are no text: what a BLOB or BINARY column may still take.
+        // Bytes that are not valid text may still be valid for a BLOB or BINARY column.
         None => {
             Some((Datum::Bytes(value.to_vec()), FieldType::varchar(value.len() as u32, Collation::Binary)))
         }

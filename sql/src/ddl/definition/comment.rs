@@ -1,4 +1,5 @@
-//! Comments that are longer than MySQL keeps them: an error in strict mode, cut off otherwise.
+//! Length limits for table, column and index comments. An overlong comment is an error in strict mode and is
+//! truncated otherwise.
 
 use std::sync::Arc;
 
@@ -11,7 +12,11 @@ use rutile_error::{Error, Result};
 const TABLE_MAX: usize = 2048;
 const PART_MAX: usize = 1024;
 
-/// Looks at all comments of a definition.
+/// Enforces the length limits on all comments of a definition.
+///
+/// # Errors
+///
+/// Returns error 1628, 1629 or 1688 for an overlong comment in strict mode.
 pub fn fit(table: &mut TableInfo, eval: &EvalContext) -> Result<()> {
     let name = &table.name;
     let error = || Error::TooLongTableComment { table: name.clone(), max: TABLE_MAX };
@@ -43,7 +48,7 @@ fn fit_one(
     }
     comment.truncate(end);
     let message = error.to_string();
-    // A definition may be made more than once for a statement.
+    // A statement may build its definition several times, so avoid duplicate warnings.
     if eval.warnings.list().iter().all(|warning| warning.message != message) {
         eval.warnings.push(Level::Warning, error.code(), message);
     }

@@ -1,4 +1,4 @@
-//! CREATE TABLE: from the syntax tree to a [`TableInfo`]. Decides only; nothing is written here.
+//! CREATE TABLE: builds a `TableInfo` from the AST, without any I/O.
 
 use std::sync::Arc;
 
@@ -22,12 +22,21 @@ use crate::ddl::types;
 const COLUMNS_MAX: usize = 1017;
 const ROW_BYTES_MAX: usize = 65_535;
 
-/// Builds the table. `database` is the database's collation; the id is given by the caller.
+/// Builds the table definition. `database` is the database's collation. The caller assigns the ID.
+///
+/// # Errors
+///
+/// Returns the MySQL error for an invalid column, index, constraint, option or partition clause.
 pub fn build(create: &CreateTable, database: Collation, ctx: &StatementContext) -> Result<TableInfo> {
     build_with(create, &[], database, ctx)
 }
 
-/// The same, with the columns of the query behind it: they come last, as the statement itself defines them where it does.
+/// Like [`build`], for CREATE TABLE … SELECT. The `selected` columns come last; one that the statement also
+/// declares uses the declared definition.
+///
+/// # Errors
+///
+/// Returns the MySQL error for an invalid column, index, constraint, option or partition clause.
 pub fn build_with(
     create: &CreateTable,
     selected: &[ColumnInfo],
@@ -126,7 +135,11 @@ fn check_new_name(columns: &[BuiltColumn], name: &str) -> Result<()> {
     if columns.iter().any(same) { Err(Error::DupFieldName { column: name.into() }) } else { Ok(()) }
 }
 
-/// Adds the foreign keys that the statement states, and the indexes they need.
+/// Adds the statement's foreign keys and the indexes that they need.
+///
+/// # Errors
+///
+/// Fails if a foreign key or its index is invalid.
 pub fn add_foreign_keys(table: &mut TableInfo, create: &CreateTable, place: Place<'_>) -> Result<()> {
     let mut definitions: Vec<Definition> =
         create.columns.iter().flat_map(Definition::all_of_column).collect();
@@ -145,7 +158,11 @@ pub fn add_foreign_keys(table: &mut TableInfo, create: &CreateTable, place: Plac
     Ok(())
 }
 
-/// Names of tables may not end in blanks or be empty.
+/// Checks that a table name is not empty, has no trailing space and contains no NUL.
+///
+/// # Errors
+///
+/// Returns `WrongTableName` for an invalid name.
 pub fn check_table_name(name: &str) -> Result<()> {
     if name.is_empty() || name.ends_with(' ') || name.contains('\0') {
         return Err(Error::WrongTableName { table: name.into() });
@@ -153,7 +170,7 @@ pub fn check_table_name(name: &str) -> Result<()> {
     Ok(())
 }
 
-/// Indexes in the order MySQL names them: those of columns first, then those of the table.
+/// Returns the index definitions in MySQL's naming order: column attributes first, then table constraints.
 fn index_defs(create: &CreateTable, columns: &[BuiltColumn]) -> Result<Vec<IndexDef>> {
     let of_column = |kind, name: &str| IndexDef {
         kind,
@@ -187,7 +204,7 @@ fn index_defs(create: &CreateTable, columns: &[BuiltColumn]) -> Result<Vec<Index
     Ok(defs)
 }
 
-/// The columns of the primary key become NOT NULL.
+/// Makes the primary key columns NOT NULL.
 fn make_primary_not_null(columns: &mut [BuiltColumn], defs: &[IndexDef]) -> Result<()> {
     let Some(primary) = defs.iter().find(|def| def.kind == IndexKind::Primary) else { return Ok(()) };
     for part in &primary.columns {
@@ -212,7 +229,7 @@ fn build_indexes(
     columns: &[rutile_catalog::model::ColumnInfo],
 ) -> Result<Vec<Arc<IndexInfo>>> {
     let mut indexes: Vec<Arc<IndexInfo>> = Vec::with_capacity(defs.len());
-    // Names that were given come first, so that generated ones avoid them.
+    // Collect the explicit names first, so that generated names avoid them.
     let given: Vec<&str> = defs.iter().filter_map(|def| def.name.as_deref()).collect();
     for (position, def) in defs.iter().enumerate() {
         let named = def.name.is_some();
@@ -227,7 +244,11 @@ fn build_indexes(
     Ok(indexes)
 }
 
-/// What must hold of a table as a whole.
+/// Validates table-level rules: default expressions, generated columns, AUTO_INCREMENT and row size.
+///
+/// # Errors
+///
+/// Returns `WrongAutoKey` or `TooBigRowSize`, or fails if an expression references an invalid column.
 pub fn check_table(table: &TableInfo) -> Result<()> {
     super::default_expr::check(table)?;
     super::generated::check(table)?;

@@ -1,15 +1,24 @@
-//! `DEFAULT (expression)`: what such an expression may refer to.
+//! Validation of the column references in `DEFAULT (expression)`.
 
 use rutile_catalog::model::{ColumnDefault, ColumnInfo, TableInfo};
 use rutile_error::{Error, Result};
 
-/// The columns that a column's default refers to.
+/// Returns the columns referenced by a column's default expression.
+///
+/// # Errors
+///
+/// Fails if the stored expression cannot be parsed.
 pub fn references(column: &ColumnInfo) -> Result<Vec<String>> {
     let ColumnDefault::Expr(text) = &column.default else { return Ok(Vec::new()) };
     Ok(rutile_parser::parse_expr(text)?.column_names().into_iter().map(|name| name.name.clone()).collect())
 }
 
-/// Checks what the expressions of a table refer to: columns that exist, are computed before, and count nothing themselves.
+/// Checks that default expressions reference only existing columns that are computed earlier and are not
+/// AUTO_INCREMENT.
+///
+/// # Errors
+///
+/// Returns error 1054, 3767 or 3768 for an invalid reference.
 pub fn check(table: &TableInfo) -> Result<()> {
     for (offset, column) in table.columns.iter().enumerate() {
         for name in references(column)? {

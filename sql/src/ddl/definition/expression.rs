@@ -1,4 +1,4 @@
-//! Expressions that a table keeps: what they may be, and their stored text.
+//! Validation and stored text of the expressions in table definitions.
 
 use rutile_expr::EvalContext;
 
@@ -6,7 +6,7 @@ use rutile_error::{Error, Result};
 use rutile_parser::ast;
 use rutile_parser::ast::Expr as E;
 
-/// What an expression is part of, with its name.
+/// The part of a table definition that an expression belongs to, with its name.
 #[derive(Clone, Copy)]
 pub enum Owner<'a> {
     /// `DEFAULT (expression)` of this column.
@@ -17,7 +17,8 @@ pub enum Owner<'a> {
     KeyPart(&'a str),
 }
 
-/// Functions that do something, or that look at what is not written with the row.
+/// Functions that have side effects or depend on session state. They are not allowed in any stored
+/// expression.
 const OF_THE_STATEMENT: [&str; 17] = [
     "benchmark",
     "found_rows",
@@ -38,7 +39,7 @@ const OF_THE_STATEMENT: [&str; 17] = [
     "version",
 ];
 
-/// Functions that give another value at another time, or to another user.
+/// Functions whose result depends on the time, the user or randomness. They are allowed only in defaults.
 const OF_THE_MOMENT: [&str; 20] = [
     "connection_id",
     "curdate",
@@ -62,19 +63,23 @@ const OF_THE_MOMENT: [&str; 20] = [
     "uuid_short",
 ];
 
-/// The first function of an expression that has not the same value whenever it is computed, by its usual name.
+/// Returns the canonical name of the first nondeterministic or stateful function in an expression.
 pub fn changing_function(expr: &ast::Expr) -> Option<String> {
     let is_one = |name: &str| OF_THE_STATEMENT.contains(&name) || OF_THE_MOMENT.contains(&name);
     functions(expr).into_iter().find(|name| is_one(name))
 }
 
-/// The columns that a stored expression depends on, by their values or by their defaults.
+/// Returns the columns whose values or defaults a stored expression references.
+///
+/// # Errors
+///
+/// Fails if the expression cannot be parsed.
 pub fn references(text: &str) -> Result<Vec<String>> {
     let expr = rutile_parser::parse_expr(text)?;
     Ok(expr.column_names().into_iter().map(|name| name.name.clone()).chain(defaults_of(&expr)).collect())
 }
 
-/// The columns of `DEFAULT(column)`.
+/// Returns the columns referenced as `DEFAULT(column)`.
 pub fn defaults_of(expr: &ast::Expr) -> Vec<String> {
     let mut names = Vec::new();
     expr.any(&mut |part| {
@@ -86,7 +91,7 @@ pub fn defaults_of(expr: &ast::Expr) -> Vec<String> {
     names
 }
 
-/// Whether an expression holds a query.
+/// Returns whether an expression contains a subquery.
 pub fn has_subquery(expr: &ast::Expr) -> bool {
     expr.any(&mut |part| {
         matches!(part, E::Subquery(_) | E::Exists(_) | E::InSubquery { .. } | E::Quantified { .. })
@@ -101,7 +106,7 @@ pub fn has_variable(expr: &ast::Expr) -> bool {
 impl Owner<'_> {
     fn disallows(self, function: &str) -> Error {
         match self {
-            // MySQL does not name it here.
+            // MySQL does not name the function in this message.
             Owner::KeyPart(name) => Error::FunctionalIndexFunctionIsNotAllowed { index: name.to_owned() },
             Owner::Default(name) => Error::DefaultValGeneratedNamedFunctionIsNotAllowed {
                 column: name.to_owned(),
@@ -130,10 +135,14 @@ impl Owner<'_> {
     }
 }
 
-/// The stored text of an expression: its canonical form, or the source where there is none.
+/// Validates an expression and returns its stored text: the canonical form, or `source` if it has none.
+///
+/// # Errors
+///
+/// Fails if the expression contains a variable, subquery, row value, aggregate or disallowed function.
 pub fn stored(owner: Owner<'_>, expr: &ast::Expr, source: &str, ctx: &EvalContext) -> Result<String> {
     if has_variable(expr) {
-        // MySQL says so of generated columns, too.
+        // MySQL uses this message for generated columns too.
         return Err(Error::DefaultValGeneratedVariables { column: owner.name().to_owned() });
     }
     if has_subquery(expr) {
@@ -166,7 +175,7 @@ pub fn stored(owner: Owner<'_>, expr: &ast::Expr, source: &str, ctx: &EvalContex
     Ok(expr.canonical(charset).unwrap_or_else(|| source.to_owned()))
 }
 
-/// Names of the functions called, in lower case; of several names for one function the usual one.
+/// Returns the canonical lowercase names of the functions that an expression calls.
 fn functions(expr: &ast::Expr) -> Vec<String> {
     let mut found = Vec::new();
     expr.any(&mut |part| {

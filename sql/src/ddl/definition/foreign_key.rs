@@ -13,7 +13,7 @@ use rutile_parser::ast;
 use rutile_parser::ast::{IndexColumn, IndexDef, IndexKind, IndexOptions, IndexPart, Reference};
 use rutile_planner::context::StatementContext;
 
-/// A foreign key as it is written, at a column or for the table.
+/// A foreign key as declared on a column or as a table constraint.
 #[derive(Clone)]
 pub struct Definition {
     name: Option<String>,
@@ -29,6 +29,10 @@ impl Definition {
     }
 
     /// `[CONSTRAINT name] FOREIGN KEY [index] (columns) REFERENCES …`
+    ///
+    /// # Errors
+    ///
+    /// Fails if a key part is an expression.
     pub fn of_table(
         name: Option<&String>,
         index: Option<&String>,
@@ -39,7 +43,7 @@ impl Definition {
         Ok(Definition { name: name.cloned(), index: index.cloned(), columns, reference: reference.clone() })
     }
 
-    /// The keys of a column's definition.
+    /// Returns the foreign keys declared in a column definition.
     pub fn all_of_column(def: &ast::ColumnDef) -> impl Iterator<Item = Definition> {
         def.options.iter().filter_map(|option| match option {
             ast::ColumnOption::References(reference) => Some(Definition::of_column(&def.name, reference)),
@@ -56,7 +60,7 @@ fn names(columns: &[IndexColumn]) -> Result<Vec<String>> {
     columns.iter().map(name).collect()
 }
 
-/// Where a table stands while its keys are looked at.
+/// The context in which a table's foreign keys are resolved and validated.
 #[derive(Clone, Copy)]
 pub struct Place<'a> {
     pub schema: &'a InfoSchema,
@@ -66,7 +70,7 @@ pub struct Place<'a> {
 }
 
 impl<'a> Place<'a> {
-    /// For a table of this database.
+    /// Creates the context for a table in `database`.
     pub fn of(schema: &'a InfoSchema, database: &'a str, ctx: &StatementContext) -> Place<'a> {
         Place { schema, database, checks: ctx.settings.foreign_key_checks }
     }
@@ -76,7 +80,13 @@ impl<'a> Place<'a> {
     }
 }
 
-/// What a definition makes: the key, if the table's engine has any, and the index it needs if the table has none that serves.
+/// Builds a foreign key. Returns the key if the table's engine supports foreign keys, and the index to create
+/// if no existing index supports it.
+///
+/// # Errors
+///
+/// Fails if the name is taken, a column or the parent is missing, or the key is incompatible with either
+/// table.
 pub fn build(
     def: &Definition,
     table: &TableInfo,
@@ -144,7 +154,7 @@ pub fn build(
     Ok((Some(key), index))
 }
 
-/// A key has its parent's names as the parent has them, however they were written.
+/// Normalizes the key's parent names to the spelling in the parent's definition.
 fn spell_as(key: &mut ForeignKeyInfo, parent: &TableInfo, place: Place<'_>) {
     if let Some(database) = place.schema.database(&key.parent_database) {
         key.parent_database.clone_from(&database.info.name);
@@ -157,7 +167,11 @@ fn spell_as(key: &mut ForeignKeyInfo, parent: &TableInfo, place: Place<'_>) {
     }
 }
 
-/// A table with foreign keys, its own or others', stays with the engine that has them.
+/// Checks that a table involved in foreign keys keeps an engine that supports them.
+///
+/// # Errors
+///
+/// Returns error 3776 otherwise.
 pub fn check_engine(old: &TableInfo, new: &TableInfo, place: Place<'_>) -> Result<()> {
     let has_keys = !old.foreign_keys.is_empty() || !place.schema.referrers(old.id).is_empty();
     if new.has_foreign_keys() || !has_keys {
@@ -166,7 +180,7 @@ pub fn check_engine(old: &TableInfo, new: &TableInfo, place: Place<'_>) -> Resul
     Err(Error::FkCannotChangeEngine)
 }
 
-/// `t_ibfk_3`
+/// Generates a constraint name such as `t_ibfk_3`.
 fn generated_name(table: &TableInfo) -> String {
     let number = |key: &ForeignKeyInfo| number_of_generated(&table.name, &key.name);
     let last = table.foreign_keys.iter().filter_map(number).max().unwrap_or(0);
@@ -178,7 +192,7 @@ fn number_of_generated(table: &str, key: &str) -> Option<u64> {
     prefix.eq_ignore_ascii_case(table).then(|| number.parse().ok()).flatten()
 }
 
-/// Names of foreign keys are unique in their database.
+/// Checks that the foreign key name is unique within the database.
 fn check_name_free(name: &str, table: &TableInfo, place: Place<'_>) -> Result<()> {
     let others = place.schema.database(place.database).into_iter().flat_map(|entry| entry.tables.values());
     let others = others.filter(|other| other.id != table.id).flat_map(|other| &other.foreign_keys);
@@ -188,7 +202,7 @@ fn check_name_free(name: &str, table: &TableInfo, place: Place<'_>) -> Result<()
     }
 }
 
-/// What SET NULL is to do must be possible.
+/// Checks that the columns of a SET NULL action are nullable.
 fn check_nullable(table: &TableInfo, key: &ForeignKeyInfo) -> Result<()> {
     if ![key.on_delete, key.on_update].contains(&ReferenceAction::SetNull) {
         return Ok(());
@@ -201,7 +215,7 @@ fn check_nullable(table: &TableInfo, key: &ForeignKeyInfo) -> Result<()> {
     }
 }
 
-/// What the key does to rows must leave generated columns to themselves.
+/// Checks that the key and its referential actions do not conflict with generated columns.
 fn check_generated(table: &TableInfo, key: &ForeignKeyInfo) -> Result<()> {
     use ReferenceAction::{Cascade, SetNull};
     for column in table.columns.iter().filter(|column| key.columns.contains(&column.id)) {
@@ -230,7 +244,7 @@ fn check_generated(table: &TableInfo, key: &ForeignKeyInfo) -> Result<()> {
     Ok(())
 }
 
-/// Whether a parent has what the key names: columns of the same types, and a unique key of them.
+/// Checks that the parent has the referenced columns, with compatible types and a unique key on them.
 fn check_parent(table: &TableInfo, key: &ForeignKeyInfo, parent: &TableInfo) -> Result<()> {
     let mut referenced = Vec::with_capacity(key.columns.len());
     for (own, name) in key.columns.iter().zip(&key.parent_columns) {
@@ -263,7 +277,8 @@ fn is_compatible(own: &FieldType, theirs: &FieldType) -> bool {
     own.tp == theirs.tp && own.unsigned == theirs.unsigned
 }
 
-/// The index that a key needs, named after the constraint, as asked for, or after its column.
+/// Returns the implicit index of a key, named after the constraint, the given index name, or its first
+/// column.
 fn index_for(def: &Definition, table: &TableInfo) -> IndexDef {
     let column = |name: &String| IndexColumn {
         part: IndexPart::Column { name: name.clone(), length: None },
@@ -278,13 +293,13 @@ fn index_for(def: &Definition, table: &TableInfo) -> IndexDef {
     }
 }
 
-/// Adds a key to a table's description.
+/// Adds a foreign key to a table definition.
 pub fn push(table: &mut TableInfo, key: ForeignKeyInfo) {
     table.foreign_keys.push(key);
     table.foreign_keys.sort_by_key(|key| key.name.to_lowercase());
 }
 
-/// The other tables that these keys of a table name.
+/// Returns the parent tables of these keys, excluding `table` itself.
 pub fn parents(keys: &[ForeignKeyInfo], table: TableId, schema: &InfoSchema) -> Vec<TableId> {
     let parent =
         |key: &ForeignKeyInfo| schema.table(&key.parent_database, &key.parent).map(|parent| parent.id);
@@ -295,14 +310,20 @@ pub fn parents(keys: &[ForeignKeyInfo], table: TableId, schema: &InfoSchema) -> 
     parents
 }
 
-/// The same tables in a new version: whoever changes them under an older one does not know who refers to them now.
+/// Bumps the version of these tables. Writers that use an older version do not know about the new child and
+/// must be waited for.
 pub fn anew(tables: &[TableId], schema: &InfoSchema) -> Vec<Change> {
     let known = tables.iter().filter_map(|table| schema.table_by_id(*table));
     known.map(|(database, table)| Change::PutTable(database.id, Arc::clone(table))).collect()
 }
 
-/// What a changed table, renamed perhaps, means for foreign keys: its own and those of others must still hold, and the others follow
-/// new names. `old` is the table before; it is not there when a table is created.
+/// Propagates a table change or rename to foreign keys. Validates the table's own keys and those that
+/// reference it, and returns the changes that update the names in child tables. `old` is `None` when the
+/// table is created; `to` is its new database.
+///
+/// # Errors
+///
+/// Fails if the change removes or alters a column or index that a foreign key needs.
 pub fn follow(
     old: Option<&TableInfo>,
     new: &mut TableInfo,
@@ -347,13 +368,13 @@ pub fn follow(
     Ok(changed.map(|(database, table)| Change::PutTable(database.id, Arc::new(table))).collect())
 }
 
-/// The index that went though a foreign key needs it.
+/// Returns the error for dropping an index that a foreign key needs.
 fn needed_index(old: &TableInfo, new: &TableInfo) -> Error {
     let gone = old.indexes.iter().find(|index| new.indexes.iter().all(|other| other.id != index.id));
     Error::IndexNeededByForeignKey { index: gone.map(|index| index.name.clone()).unwrap_or_default() }
 }
 
-/// The columns of the table's own keys must stay, with an index.
+/// Checks that the table's own foreign keys still have their columns and an index.
 fn check_own(old: &TableInfo, new: &TableInfo) -> Result<()> {
     for key in &new.foreign_keys {
         let is_kept = |id: &ColumnId| new.columns.iter().any(|column| column.id == *id);
@@ -371,7 +392,7 @@ fn check_own(old: &TableInfo, new: &TableInfo) -> Result<()> {
     Ok(())
 }
 
-/// Keys that refer to the table itself, and names that were made of its name.
+/// Updates self-referencing keys, and constraint names generated from the table name.
 fn rename_own(old: &TableInfo, new: &mut TableInfo, to: &str, place: Place<'_>) {
     let (columns, name) = (new.columns.clone(), new.name.clone());
     for check in &mut new.checks {
@@ -396,7 +417,7 @@ fn rename_own(old: &TableInfo, new: &mut TableInfo, to: &str, place: Place<'_>) 
     }
 }
 
-/// A child's key follows the names of its parent's columns, which must be there.
+/// Updates a child's key to the new names of the parent's columns, which must still exist.
 fn rename_columns(key: &mut ForeignKeyInfo, old: &TableInfo, new: &TableInfo, child: &str) -> Result<()> {
     for column in &mut key.parent_columns {
         let Some(offset) = old.column_offset(column) else { continue };
@@ -412,7 +433,11 @@ fn rename_columns(key: &mut ForeignKeyInfo, old: &TableInfo, new: &TableInfo, ch
     Ok(())
 }
 
-/// Tables that others refer to stay, unless those go as well.
+/// Checks that no table outside `dropped` references a table in it.
+///
+/// # Errors
+///
+/// Returns `DropReferenced` otherwise.
 pub fn check_unreferenced(dropped: &[TableId], schema: &InfoSchema) -> Result<()> {
     for id in dropped {
         let Some((_, table)) = schema.table_by_id(*id) else { continue };
@@ -424,7 +449,11 @@ pub fn check_unreferenced(dropped: &[TableId], schema: &InfoSchema) -> Result<()
     Ok(())
 }
 
-/// A table is not emptied under those that refer to it.
+/// Checks that no other table references a table that is being truncated.
+///
+/// # Errors
+///
+/// Returns `TruncateReferenced` otherwise.
 pub fn check_truncate(table: TableId, schema: &InfoSchema) -> Result<()> {
     match schema.referrers(table).iter().find(|other| other.table.id != table) {
         Some(other) => Err(Error::TruncateReferenced { key: name_of(other) }),

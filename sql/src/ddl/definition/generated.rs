@@ -1,4 +1,4 @@
-//! Generated columns: what a definition may say of them, and what they may refer to.
+//! Validation of generated column definitions and their column references.
 
 use rutile_expr::EvalContext;
 
@@ -7,7 +7,12 @@ use rutile_catalog::model::{ColumnInfo, GeneratedColumn, TableInfo};
 use rutile_error::{Error, Result};
 use rutile_parser::ast;
 
-/// Reads the expression in a column's definition, if there is one.
+/// Builds the generated column definition of a column, if it has one.
+///
+/// # Errors
+///
+/// Returns `WrongUsage` for a conflicting attribute such as DEFAULT, or fails if the expression is not
+/// allowed.
 pub fn of_column(def: &ast::ColumnDef, ctx: &EvalContext) -> Result<Option<GeneratedColumn>> {
     use ast::ColumnOption as O;
     let generated = def.options.iter().find_map(|option| match option {
@@ -32,12 +37,21 @@ pub fn of_column(def: &ast::ColumnDef, ctx: &EvalContext) -> Result<Option<Gener
     }))
 }
 
-/// The names that a column's expression refers to.
+/// Returns the columns referenced by a generated column's expression.
+///
+/// # Errors
+///
+/// Fails if the stored expression cannot be parsed.
 pub fn references(column: &ColumnInfo) -> Result<Vec<String>> {
     column.generated.as_ref().map_or(Ok(Vec::new()), |generated| expression::references(&generated.expr))
 }
 
-/// Checks what the generated columns of a table refer to: columns that are there and are computed before.
+/// Checks that generated columns reference only existing columns that are computed earlier.
+///
+/// # Errors
+///
+/// Fails for a reference to a missing, AUTO_INCREMENT or later generated column, or a virtual column in the
+/// primary key.
 pub fn check(table: &TableInfo) -> Result<()> {
     for (offset, column) in table.columns.iter().enumerate() {
         for name in references(column)? {

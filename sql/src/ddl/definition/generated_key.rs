@@ -1,4 +1,5 @@
-//! The primary key that `sql_generate_invisible_primary_key` gives to tables without one: an invisible column `my_row_id`.
+//! Generated invisible primary keys: with `sql_generate_invisible_primary_key`, a table without a primary key
+//! gets the invisible column `my_row_id`.
 
 use std::borrow::Cow;
 
@@ -18,7 +19,12 @@ fn is_on(ctx: &StatementContext, variable: &str) -> bool {
     matches!(value, Ok((Datum::Int(1) | Datum::UInt(1), _)))
 }
 
-/// The statement with the column, if it is wanted and the table has no primary key.
+/// Adds the `my_row_id` column to the statement if the feature is on and the table has no primary key.
+///
+/// # Errors
+///
+/// Returns error 4108 or 4109 if the key cannot be generated, or 3750 if `sql_require_primary_key` is
+/// violated.
 pub fn with_key<'c>(create: &'c CreateTable, ctx: &StatementContext) -> Result<Cow<'c, CreateTable>> {
     use ColumnOption as O;
     let has =
@@ -48,12 +54,12 @@ pub fn with_key<'c>(create: &'c CreateTable, ctx: &StatementContext) -> Result<C
     Ok(Cow::Owned(create))
 }
 
-/// `sql_require_primary_key`
+/// Returns the error for a violation of `sql_require_primary_key`.
 fn missing() -> Error {
     Error::TableWithoutPk
 }
 
-/// Whether a table's primary key is such a one.
+/// Returns whether the table has a generated invisible primary key.
 fn is_generated(table: &TableInfo) -> bool {
     table.primary().is_some_and(|primary| match primary.columns.as_slice() {
         [part] => {
@@ -64,7 +70,12 @@ fn is_generated(table: &TableInfo) -> bool {
     })
 }
 
-/// A generated key stays as it is, or goes as a whole.
+/// Checks that ALTER TABLE leaves a generated key unchanged or drops it with its column, and that a required
+/// primary key remains.
+///
+/// # Errors
+///
+/// Returns error 4110, 4111 or 3750, or a not-supported error.
 pub fn check_alter(
     old: &TableInfo,
     new: &TableInfo,

@@ -10,13 +10,17 @@ pub const KEYS_MAX: usize = 64;
 const KEY_PARTS_MAX: usize = 16;
 const KEY_BYTES_MAX: usize = 3072;
 
-/// The name of an index over expressions that has none.
+/// Default name of a functional index.
 pub const FUNCTIONAL: &str = "functional_index";
 
 /// The name of the primary key.
 pub const PRIMARY: &str = "PRIMARY";
 
-/// Builds an index over these columns. `taken` says whether a name is in use.
+/// Builds an index definition. `taken` returns whether a name is in use.
+///
+/// # Errors
+///
+/// Fails if the index kind is unsupported, or its name, columns or key length are invalid.
 pub fn build(
     def: &IndexDef,
     id: IndexId,
@@ -35,7 +39,7 @@ pub fn build(
     let mut parts = Vec::with_capacity(def.columns.len());
     for part in &def.columns {
         let IndexPart::Column { name, length } = &part.part else {
-            return Err(Error::internal("a key part's expression has no column"));
+            return Err(Error::internal("functional key part has no hidden column"));
         };
         let (offset, column) =
             find(columns, name).ok_or_else(|| Error::KeyColumnMissing { column: name.clone() })?;
@@ -65,7 +69,7 @@ pub fn build(
         primary,
         invisible: def.options.invisible.unwrap_or(false),
         comment,
-        // HASH gives way to the engine's own kind, as in MySQL.
+        // As in MySQL, USING HASH is ignored.
         using: def.options.using.clone().filter(|using| using == "BTREE"),
         generated: def.options.generated,
         state: SchemaState::Public,
@@ -86,7 +90,7 @@ fn checked_name(name: &str, taken: impl Fn(&str) -> bool) -> Result<String> {
     Ok(name.into())
 }
 
-/// MySQL's name for an index without one: its first column's, with a number if that is taken.
+/// Generates an index name as MySQL does: the first column's name, with a numeric suffix if that is taken.
 fn generated_name(column: &str, taken: impl Fn(&str) -> bool) -> String {
     if !taken(column) && !column.eq_ignore_ascii_case(PRIMARY) {
         return column.into();
@@ -94,7 +98,7 @@ fn generated_name(column: &str, taken: impl Fn(&str) -> bool) -> String {
     (2..).map(|number| format!("{column}_{number}")).find(|name| !taken(name)).unwrap_or_default()
 }
 
-/// The stored prefix length of a key part, once it is known to be allowed.
+/// Validates the prefix length of a key part and returns the length to store.
 fn prefix_of(column: &ColumnInfo, length: Option<u64>) -> Result<Option<u32>> {
     let ty = column.key_type();
     if ty.tp == MysqlType::Json {
@@ -137,7 +141,7 @@ fn check_length(parts: &[IndexColumnInfo], columns: &[ColumnInfo]) -> Result<()>
     Ok(())
 }
 
-/// The most bytes a key part takes by MySQL's reckoning.
+/// Returns the maximum size of a key part in bytes, as MySQL computes it.
 pub fn part_bytes(column: &ColumnInfo, prefix: Option<u32>) -> usize {
     let ty = column.key_type();
     if ty.is_string() {
@@ -154,8 +158,9 @@ pub fn part_bytes(column: &ColumnInfo, prefix: Option<u32>) -> usize {
     }
 }
 
-/// Orders indexes as MySQL does: primary, unique without NULLs, unique, others; among these unique ones of whole values first, then those
-/// without virtual columns; then in the order of definition.
+/// Sorts indexes as MySQL does: primary, unique on NOT NULL columns, other unique, then the rest. Within each
+/// class, unique indexes without prefixes come first, then indexes without virtual columns, then definition
+/// order.
 pub fn sort(indexes: &mut [std::sync::Arc<IndexInfo>], columns: &[ColumnInfo]) {
     indexes.sort_by_key(|index| {
         let any = |test: &dyn Fn(&IndexColumnInfo) -> bool| index.columns.iter().any(test);
@@ -171,7 +176,7 @@ pub fn sort(indexes: &mut [std::sync::Arc<IndexInfo>], columns: &[ColumnInfo]) {
     });
 }
 
-/// How rows are identified, given the primary key.
+/// Chooses the handle kind for a primary key.
 pub fn handle_kind(primary: Option<&IndexInfo>, columns: &[ColumnInfo]) -> HandleKind {
     let Some(primary) = primary else { return HandleKind::Hidden };
     if let [part] = primary.columns.as_slice() {

@@ -1,4 +1,5 @@
-//! Key parts that are expressions: each is a hidden virtual column, which the index names like any other.
+//! Functional key parts. Each is stored as a hidden virtual column that the index references like any other
+//! column.
 
 use std::sync::Arc;
 
@@ -14,15 +15,19 @@ use rutile_parser::ast::{IndexDef, IndexKind, IndexPart};
 use rutile_planner::binder::{BindContext, bind_over_columns};
 use rutile_planner::context::StatementContext;
 
-/// Longer texts of utf8mb4 are TEXT.
+/// Maximum length of a utf8mb4 VARCHAR in characters. Longer strings are TEXT.
 const CHARS_MAX: u32 = 16_383;
 
-/// Whether a definition has expressions among its parts.
+/// Returns whether an index definition has functional key parts.
 pub fn has_any(def: &IndexDef) -> bool {
     def.columns.iter().any(|part| matches!(part.part, IndexPart::Expr { .. }))
 }
 
-/// Not every kind of index takes expressions.
+/// Checks that the index kind allows functional key parts.
+///
+/// # Errors
+///
+/// Returns error 3756, 3759 or 3760 for a primary, fulltext or spatial index.
 pub fn check_kind(def: &IndexDef) -> Result<()> {
     match def.kind {
         _ if !has_any(def) => Ok(()),
@@ -33,7 +38,11 @@ pub fn check_kind(def: &IndexDef) -> Result<()> {
     }
 }
 
-/// The definition with a hidden column in the place of each expression; those are added to the table's columns.
+/// Returns the definition with each expression replaced by a hidden column, which is appended to `columns`.
+///
+/// # Errors
+///
+/// Fails if an expression is not allowed in an index.
 pub fn with_columns(
     def: &IndexDef,
     columns: &mut Vec<ColumnInfo>,
@@ -69,16 +78,16 @@ pub fn with_columns(
     Ok(def)
 }
 
-/// What a key part holds.
+/// The expression and type of a functional key part.
 struct Values {
     /// The stored text of the expression.
     expr: String,
     ty: FieldType,
-    /// Of arrays, that of the elements.
+    /// The element type of a multi-valued key part.
     elements: Option<FieldType>,
 }
 
-/// What an index holds of an expression, if it can.
+/// Validates the expression of a key part and derives its type.
 fn judge(
     index: &str,
     expr: &ast::Expr,
@@ -109,13 +118,13 @@ fn judge(
     let ty = shown_type(&bound, true).with_not_null(false);
     match ty.tp {
         MysqlType::Json | MysqlType::Geometry => Err(Error::FunctionalIndexOnJsonOrGeometryFunction),
-        // Texts of expressions have no kind but their length.
+        // A string expression counts as TEXT based on its length alone.
         _ if ty.is_blob() || (ty.is_string() && ty.flen > CHARS_MAX) => Err(Error::FunctionalIndexOnLob),
         _ => Ok(Values { expr: stored, ty, elements: None }),
     }
 }
 
-/// The type of an array's elements in an index; texts compare as those of documents do.
+/// Returns the index type of array elements. Strings use the binary collation of JSON documents.
 fn element_type(cast: &FieldType, written: &ast::DataType) -> Result<FieldType> {
     let cannot = |what: &str| Err(Error::not_supported(format!("CAST-ing data to array of {what}")));
     match cast.tp {
@@ -149,7 +158,7 @@ fn hidden(id: ColumnId, name: String, values: Values) -> ColumnInfo {
     }
 }
 
-/// Hidden columns that no index names any more.
+/// Returns the hidden columns that no index references.
 pub fn orphans(columns: &[ColumnInfo], indexes: &[Arc<IndexInfo>]) -> Vec<ColumnId> {
     let named = |id: ColumnId| indexes.iter().any(|index| index.columns.iter().any(|part| part.column == id));
     columns.iter().filter(|column| column.hidden && !named(column.id)).map(|column| column.id).collect()

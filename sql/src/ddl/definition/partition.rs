@@ -1,4 +1,4 @@
-//! PARTITION BY: from the syntax tree to the table's partitioning, and what must hold of it.
+//! PARTITION BY: builds a table's partitioning from the AST and validates it.
 
 use rutile_expr::types::field_type::Family;
 use rutile_expr::types::{Datum, FieldType, MysqlType, format};
@@ -19,14 +19,14 @@ use super::expression;
 use crate::ddl::alter::Altered;
 use crate::ddl::alter::algorithm::Way;
 
-/// Of a table, subpartitions included.
+/// Maximum number of partitions in a table, including subpartitions.
 pub const PARTITIONS_MAX: u64 = 8192;
-/// Columns of a partitioning function.
+/// Maximum number of columns in a partitioning function.
 const COLUMNS_MAX: usize = 16;
 
-/// Functions that a partitioning expression may call, by their usual names.
+/// Canonical names of the functions allowed in a partitioning expression.
 const ALLOWED: [&str; 33] = [
-    // Conversions that nobody has written.
+    // Implicit conversions.
     "cast",
     "fuzzy_date",
     "fuzzy_time",
@@ -62,7 +62,11 @@ const ALLOWED: [&str; 33] = [
     "ceil",
 ];
 
-/// Divides a table as its definition says. Its columns and indexes are there.
+/// Sets a table's partitioning from its PARTITION BY clause. The columns and indexes must already be defined.
+///
+/// # Errors
+///
+/// Returns a MySQL partitioning error if the function, counts or values are invalid.
 pub fn divide(table: &mut TableInfo, clause: &ast::PartitionClause, ctx: &StatementContext) -> Result<()> {
     let function = function(table, &clause.function, ctx)?;
     let sub = clause.sub.as_ref().map(|sub| self::function(table, sub, ctx)).transpose()?;
@@ -122,7 +126,7 @@ pub fn too_many() -> Error {
     Error::TooManyPartitions
 }
 
-/// Subpartitions that have no definition.
+/// Creates default subpartitions for the partitions that declare none.
 pub fn name_subpartitions(partitions: &mut [PartitionInfo], count: usize) {
     for partition in partitions.iter_mut().filter(|partition| partition.subpartitions.is_empty()) {
         let name = |number| format!("{}sp{number}", partition.name);
@@ -131,7 +135,11 @@ pub fn name_subpartitions(partitions: &mut [PartitionInfo], count: usize) {
     }
 }
 
-/// A partition as it was written. The table knows its function.
+/// Builds a partition from its definition. The table's partitioning function must already be set.
+///
+/// # Errors
+///
+/// Fails if the name, engine or VALUES clause is invalid.
 pub fn defined(table: &TableInfo, def: &ast::PartitionDef, ctx: &StatementContext) -> Result<PartitionInfo> {
     if def.name.is_empty() || def.name.ends_with(' ') {
         return Err(Error::WrongPartitionName);
@@ -218,7 +226,7 @@ fn check_column(name: &str, ty: &FieldType, of_values: bool) -> Result<()> {
     if of_values && by_key_only { Err(not_allowed(name)) } else { Ok(()) }
 }
 
-/// A function of the row that gives the same integer at any time and for anybody.
+/// Checks that a partitioning expression is a deterministic, session-independent integer function of the row.
 fn check_expr(table: &TableInfo, expr: &Expr) -> Result<()> {
     if let Expr::Column { index, field_type, .. } = expr {
         return match field_type.family() {
@@ -251,7 +259,7 @@ fn check_calls(expr: &Expr, check: &mut dyn FnMut(&str, &[Expr]) -> Result<()>) 
     Ok(())
 }
 
-/// What a partition is for, in the types of the function.
+/// Converts a partition's VALUES clause to the types of the partitioning function.
 fn values(table: &TableInfo, def: &ast::PartitionDef, ctx: &StatementContext) -> Result<PartitionValues> {
     let partitioning = table.partitioning.as_ref().ok_or_else(|| Error::internal("no partitioning"))?;
     let names = BindContext { statement: ctx, param_types: &[] };
@@ -347,7 +355,12 @@ fn constant(
     Ok(value)
 }
 
-/// What must hold of a table with partitions, whatever has changed.
+/// Validates the partitioning of a table after any change to its definition.
+///
+/// # Errors
+///
+/// Fails if the table has foreign keys, too many partitions, duplicate names or values, or a unique key
+/// without all partitioning columns.
 pub fn check(table: &TableInfo, ctx: &StatementContext) -> Result<()> {
     let Some(partitioning) = &table.partitioning else { return Ok(()) };
     if !table.foreign_keys.is_empty() {
@@ -388,7 +401,7 @@ fn check_names(partitioning: &Partitioning) -> Result<()> {
     Ok(())
 }
 
-/// Ranges follow each other, and no value is in two lists.
+/// Checks that RANGE bounds are strictly increasing and that LIST values are unique.
 fn check_order(partitioning: &Partitioning, types: &[FieldType]) -> Result<()> {
     let eval = EvalContext::default();
     let (mut last, mut known) = (Vec::new(), std::collections::HashSet::new());
@@ -418,8 +431,12 @@ fn check_order(partitioning: &Partitioning, types: &[FieldType]) -> Result<()> {
     Ok(())
 }
 
-/// What must hold of a table with partitions that was altered: the columns that they depend on are there as they were. With another type they
-/// may give other partitions.
+/// Validates an altered partitioned table. The partitioning columns must keep their names. Changing their
+/// type may move rows, so it requires a rebuild.
+///
+/// # Errors
+///
+/// Returns error 3855 if a partitioning column is dropped or renamed, or any error of [`check`].
 pub fn check_altered(old: &TableInfo, altered: &mut Altered, ctx: &StatementContext) -> Result<()> {
     let new = &altered.table;
     let mut moves = false;

@@ -1,4 +1,4 @@
-//! Table options: what changes something here, and what is kept only to be shown again.
+//! Table options: those that take effect, and those that are stored only for SHOW CREATE TABLE.
 
 use rutile_expr::SqlMode;
 use rutile_expr::context::Level;
@@ -8,19 +8,19 @@ use rutile_error::{Error, Result};
 use rutile_parser::ast::{CreateTable, TableOption};
 use rutile_planner::context::{StatementContext, VariableScope};
 
-/// What options say about a table.
+/// The parsed options of a table.
 #[derive(Debug, Default)]
 pub struct Options {
     pub charset: Option<String>,
     pub collate: Option<String>,
     pub comment: Option<String>,
     pub auto_increment: Option<u64>,
-    /// Those that are only shown: name in upper case, and value; `None` takes the option away.
+    /// Display-only options as (uppercase name, value). A value of `None` removes the option.
     pub others: Vec<(String, Option<String>)>,
 }
 
 impl Options {
-    /// Puts the options that are only shown among a table's.
+    /// Merges the display-only options into a table's option list.
     pub fn keep(self, options: &mut Vec<(String, String)>) {
         for (name, value) in self.others {
             options.retain(|(other, _)| *other != name);
@@ -29,7 +29,11 @@ impl Options {
     }
 }
 
-/// Reads the options of this table; the last of each kind counts.
+/// Parses a list of table options. The last option of each kind wins.
+///
+/// # Errors
+///
+/// Fails for an option that InnoDB rejects or Rutile does not support.
 pub fn read(list: &[TableOption], table: &str) -> Result<Options> {
     let mut options = Options::default();
     let engine = list.iter().rev().find_map(|option| match option {
@@ -62,7 +66,7 @@ pub fn read(list: &[TableOption], table: &str) -> Result<Options> {
     Ok(options)
 }
 
-/// What SHOW CREATE TABLE makes of an option; `None` if nothing is ever seen of it.
+/// Normalizes a display-only option for SHOW CREATE TABLE. Returns `None` if it is never shown.
 fn shown(name: &str, value: &str, table: &str) -> Result<Option<(String, Option<String>)>> {
     let text = value.trim_matches(['\'', '"', '`']);
     let number = || text.parse::<u64>().unwrap_or(u64::MAX).min(u64::from(u32::MAX));
@@ -97,15 +101,23 @@ fn shown(name: &str, value: &str, table: &str) -> Result<Option<(String, Option<
     Ok(Some((name.to_owned(), kept)))
 }
 
-/// The engine of new tables that name none.
+/// Returns the ENGINE option for a new table that specifies none.
+///
+/// # Errors
+///
+/// Fails if the system variable cannot be read.
 pub fn default_engine(temporary: bool, ctx: &StatementContext) -> Result<TableOption> {
     let variable = if temporary { "default_tmp_storage_engine" } else { "default_storage_engine" };
     let (engine, _) = ctx.environment.variable(Some(VariableScope::Session), variable)?;
     Ok(TableOption::Engine(engine.as_str().unwrap_or(engine::INNODB).to_owned()))
 }
 
-/// Refuses engines that MySQL does not know, or says that another one takes their place, as sql_mode wants it: the default one in a new
-/// table, and the one that it has in another.
+/// Checks engine names. Without NO_ENGINE_SUBSTITUTION, an unknown engine is only a warning: a new table gets
+/// the default engine, and an existing table keeps its own.
+///
+/// # Errors
+///
+/// Returns `UnknownStorageEngine` for an unknown engine with NO_ENGINE_SUBSTITUTION.
 pub fn check_engines<'o>(
     options: impl IntoIterator<Item = &'o TableOption>,
     created: Option<&CreateTable>,

@@ -1,4 +1,5 @@
-//! What a job's server writes beside the steps, and only as long as it has the job.
+//! Job ownership: fences the writes that a job makes between its steps, so they succeed only on the job
+//! owner.
 
 use std::time::Duration;
 
@@ -10,10 +11,10 @@ use rutile_catalog::meta::Meta;
 use rutile_catalog::model::job::{Job, JobId};
 use rutile_error::{Error, Result};
 
-/// For so long the versions that a job needs are kept when its server is gone.
+/// How long the job's service safe point outlives its server.
 const KEPT: Duration = Duration::from_secs(600);
 
-/// A server's right to work for a job.
+/// A server's ownership of a job.
 #[derive(Clone)]
 pub struct Claim {
     client: Client,
@@ -22,12 +23,16 @@ pub struct Claim {
 }
 
 impl Claim {
-    /// Of the job's server.
+    /// Creates the ownership of the server named in the job record.
     pub fn new(job: &Job, client: &Client) -> Claim {
         Claim { client: client.clone(), id: job.id, server: job.server }
     }
 
-    /// The transaction cannot be committed once another server has the job.
+    /// Fences a transaction, so that it cannot commit once another server owns the job.
+    ///
+    /// # Errors
+    ///
+    /// Returns `SchemaChanged` if another server already owns the job, or a storage error.
     pub async fn hold(&self, txn: &Transaction) -> Result<()> {
         if !self.is_held(&Meta::new(txn).await?).await? {
             return Err(Error::SchemaChanged);
@@ -40,7 +45,11 @@ impl Claim {
         Ok(meta.job(self.id).await?.is_some_and(|known| known.server == self.server))
     }
 
-    /// Writes down how far the job is; whether this server still has it.
+    /// Saves the job's progress. Returns whether this server still owns the job.
+    ///
+    /// # Errors
+    ///
+    /// Fails on a storage error other than a write conflict.
     pub async fn note(&self, progress: &Progress, rows_per_s: f64) -> Result<bool> {
         loop {
             let options = TxnOptions { mode: TxnMode::Optimistic, ..TxnOptions::default() };
@@ -50,7 +59,8 @@ impl Claim {
                 txn.rollback().await?;
                 return Ok(false);
             }
-            // What others have noted by now is older.
+            // Snapshot the progress after the transaction has begun, so that it never overwrites newer
+            // progress.
             meta.put_progress(self.id, &progress.to_be_kept(rows_per_s))?;
             match txn.commit().await.map_err(Error::from) {
                 Ok(_) => return Ok(true),
@@ -64,14 +74,23 @@ impl Claim {
         format!("rutile-job-{}", self.id.0)
     }
 
-    /// Keeps what can be read at `ts`, for the next server as well. False: it is gone already.
+    /// Sets a service safe point at `ts`, which also protects the next job owner. Returns `false` if GC has
+    /// already passed `ts`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if PD is unavailable.
     pub async fn keep_versions(&self, ts: Timestamp) -> Result<bool> {
         let pd = self.client.pd();
         let smallest = pd.update_service_safe_point(&self.service(), KEPT.as_secs() as i64, ts).await?;
         Ok(smallest <= ts && pd.gc_safe_point().await? <= ts)
     }
 
-    /// Nobody needs them any more.
+    /// Removes the job's service safe point.
+    ///
+    /// # Errors
+    ///
+    /// Fails if PD is unavailable.
     pub async fn release_versions(&self) -> Result<()> {
         self.client.pd().update_service_safe_point(&self.service(), 0, Timestamp::ZERO).await?;
         Ok(())

@@ -1,4 +1,5 @@
-//! What a job runs in: no session, but the settings of the one that asked for it.
+//! The execution context of a job. A job has no session, but uses the settings of the session that submitted
+//! it.
 
 use std::sync::{Arc, OnceLock};
 
@@ -19,17 +20,17 @@ use rutile_planner::context::{
     Effects, Environment, PlanSettings, Process, Settings, StatementContext, StatementTxn, VariableScope,
 };
 
-/// What of a server jobs use.
+/// The server resources that jobs use.
 #[derive(Clone)]
 pub struct Host {
     pub catalog: Arc<Catalog>,
     pub statistics: Arc<Statistics>,
-    /// Of whoever asked for the job: each job has its own beside it.
+    /// The submitter's memory tracker. Each job gets a sibling with its own quota.
     pub memory: Arc<Memory>,
 }
 
 impl Host {
-    /// The context of a job's next stage.
+    /// Creates the statement context for a job's next stage.
     pub fn context(&self, settings: &JobSettings, progress: &Progress) -> StatementContext {
         let collation = Collation::from_id(settings.collation).unwrap_or(Collation::DEFAULT);
         let plan = PlanSettings {
@@ -89,7 +90,7 @@ impl Host {
     }
 }
 
-/// Expressions of a table ask nothing of a session.
+/// An empty environment. Stored table expressions never read session state.
 struct NoSession;
 
 impl Environment for NoSession {
@@ -130,7 +131,7 @@ impl Environment for NoSession {
     }
 }
 
-/// What a statement's session has set.
+/// Captures the settings of a statement's session.
 pub fn job_settings(ctx: &StatementContext) -> JobSettings {
     let plan = &ctx.settings.plan;
     JobSettings {

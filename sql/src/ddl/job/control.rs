@@ -1,4 +1,5 @@
-//! What people ask of jobs, wherever those run: it is written down, and the job's server finds it.
+//! Cancelling, pausing, resuming and rate-limiting DDL jobs. Requests are stored in the catalog, where the
+//! job owner polls for them.
 
 use std::sync::Arc;
 
@@ -12,7 +13,12 @@ use rutile_catalog::model::job::{Job, JobId, JobState, Stage, Wish, Work};
 use rutile_error::{Error, Result};
 use rutile_parser::ast::JobVerb;
 
-/// Asks something of jobs: of all of them or, if that is not possible, of none.
+/// Submits a control request for all of the jobs, or for none if any rejects it.
+///
+/// # Errors
+///
+/// Returns error 8224, 8225, 8226, 8260 or 8261 if a job is unknown or in the wrong state, or a storage
+/// error.
 pub async fn ask(verb: JobVerb, ids: &[u64], catalog: &Catalog) -> Result<()> {
     let client = catalog.client();
     let txn = client.begin(TxnOptions { mode: TxnMode::Optimistic, ..TxnOptions::default() }).await?;
@@ -39,7 +45,7 @@ pub async fn ask(verb: JobVerb, ids: &[u64], catalog: &Catalog) -> Result<()> {
     Ok(())
 }
 
-/// Why a job does not do that, in TiDB's words.
+/// Returns TiDB's error if the job cannot accept the request.
 fn refusal(verb: JobVerb, job: &Job, wish: Option<Wish>) -> Option<Error> {
     let id = job.id.0;
     if job.state.is_over() {

@@ -1,4 +1,4 @@
-//! Looks whether the rows of a table have their parents under foreign keys that are being added. Everybody heeds the keys already.
+//! Validates existing rows against foreign keys that are being added. All writers already enforce the keys.
 
 use rutile_client::{ScanOptions, Snapshot};
 
@@ -9,7 +9,12 @@ use rutile_catalog::table::{Row, row};
 use rutile_error::{Error, Result};
 use rutile_planner::context::StatementContext;
 
-/// Fails if a row refers to nothing; answers how many rows there are.
+/// Checks that every row has its parents, and returns the number of rows.
+///
+/// # Errors
+///
+/// Returns `NoReferencedRow` (1452) for a row without a parent. Also fails on cancellation or a storage
+/// error.
 pub async fn judge(
     table: TableId,
     schema: &InfoSchema,

@@ -1,4 +1,4 @@
-//! Goes on with jobs whose servers are gone, and forgets old ones.
+//! DDL job failover: resumes jobs whose owner has died, runs backfill subtasks, and prunes the job history.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -19,16 +19,16 @@ use rutile_catalog::model::{Change, TableChange, TableId, TableInfo};
 use rutile_error::panic::contained;
 use rutile_error::{Error, Result};
 
-/// How often a server looks for jobs that nobody has.
+/// Interval between checks for jobs without an owner.
 const TICK: Duration = Duration::from_millis(250);
-/// Ticks between two looks at what is over.
+/// Number of ticks between prunings of the job history.
 const FORGET_TICKS: u32 = 60;
-/// A job of this server that it does not run for so long was left behind, and has not just begun.
+/// A job of this server that has not been running for this long was abandoned, rather than just created.
 const BEGIN_MAX: Duration = Duration::from_secs(2);
-/// So many jobs are kept when they are over.
+/// Number of finished jobs retained.
 const HISTORY_MAX: usize = 1000;
 
-/// Works until the server stops.
+/// Runs the failover loop until the server stops.
 pub async fn keep(host: Host, stop: CancellationToken) {
     let (mut tick, mut idle) = (0u32, HashMap::new());
     let mut helper = Helper::default();
@@ -49,19 +49,19 @@ pub async fn keep(host: Host, stop: CancellationToken) {
             Ok(())
         };
         if let Err(error) = contained("schema changes", turn).await {
-            tracing::info!(%error, "abandoned schema changes wait for the next turn");
+            tracing::info!(%error, "DDL job failover check failed; will retry");
         }
     }
 }
 
-/// The tables that a job is about, by what they say themselves.
+/// Returns the tables whose definitions record a running job.
 fn changing(host: &Host) -> Vec<(TableId, TableChange)> {
     let schema = host.catalog.snapshot();
     let recorded = |table: &TableInfo| table.change.filter(|change| change.recorded);
     schema.all_tables().filter_map(|(_, table)| Some((table.id, recorded(table)?))).collect()
 }
 
-/// `idle`: since when this server does not run jobs that it has.
+/// Takes over abandoned jobs. `idle` records since when each of this server's own jobs has not been running.
 async fn adopt_abandoned(host: &Host, idle: &mut HashMap<u64, Instant>) -> Result<()> {
     let own = host.catalog.server_id();
     let mut others = changing(host);
@@ -76,7 +76,7 @@ async fn adopt_abandoned(host: &Host, idle: &mut HashMap<u64, Instant>) -> Resul
     let leads = responding.first() == Some(&own);
     for (table, change) in others {
         let is_left = idle.get(&change.job).is_some_and(|since| since.elapsed() > BEGIN_MAX);
-        // A server that is slow learns with its next step that the job is another's.
+        // An owner that is merely slow finds out at its next step that it has lost the job.
         if is_left || leads && !responding.contains(&change.server) {
             adopt(table, change, host).await?;
         }
@@ -86,44 +86,47 @@ async fn adopt_abandoned(host: &Host, idle: &mut HashMap<u64, Instant>) -> Resul
 
 async fn adopt(table: TableId, change: TableChange, host: &Host) -> Result<()> {
     let (id, catalog) = (JobId(change.job as i64), &host.catalog);
-    // Also of a job that was another server's meanwhile: its task here has to end first, or both would believe to have it.
+    // An earlier local task for this job must end first, even if another server owned the job in between.
+    // Otherwise both tasks would act as the owner.
     let Some(own) = catalog.take_job(id) else { return Ok(()) };
     let mut adopted = None;
     let changed = catalog.change_knowing(Some(id), |schema, _, record| {
         let (database, present) = schema.table_by_id(table).ok_or(Error::SchemaChanged)?;
         let now = present.change.filter(|now| now.is(change)).ok_or(Error::SchemaChanged)?;
         adopted = record.map(|record| Job { server: own.server, ..record });
-        // Both are written together: the stores have lost the record. The table stays as it is, and can be used again.
+        // The table and the record are written together, so the record has been lost. Leave the definition as
+        // it is and make the table usable again.
         let Some(job) = &adopted else { return Ok(vec![present.undo_change(database.id)]) };
         let info = TableInfo { change: Some(step::change_of(job, now.access)), ..TableInfo::clone(present) };
         Ok(vec![Change::PutTable(database.id, Arc::new(info)), Change::PutJob(Arc::new(job.clone()))])
     });
     let schema = match changed.await {
-        // Another server was first, or it has ended.
+        // Another server took over first, or the job has ended.
         Err(Error::SchemaChanged) => return Ok(()),
         result => result?,
     };
     let Some(job) = adopted else {
         let name = schema.table_by_id(table).map_or("", |(_, table)| &table.name);
-        tracing::error!(job = id.0, table = name, "the record of a schema change is lost: check the table");
+        tracing::error!(job = id.0, table = name, "DDL job record is missing; check the table");
         return Ok(());
     };
-    // Only now: until then the other server may have noted more, and stored what goes with it.
+    // Read the progress only after the takeover, because the previous owner could write progress and data
+    // until then.
     let client = catalog.client();
     let known = meta::progress(&client.snapshot(client.timestamp().await?), id).await?;
     let stage = job.work.as_ref().map(|work| work.stage);
-    // The last rows of a copy come when nobody writes any more.
+    // The final catch-up of a rebuild runs in the `Frozen` stage and reuses the progress of `Copying`.
     let is_of = |known: &JobProgress| {
         Some(known.stage) == stage || (known.stage, stage) == (Stage::Copying, Some(Stage::Frozen))
     };
     let known = known.filter(is_of);
-    tracing::info!(job = id.0, kind = job.kind, table = job.table, "goes on with a schema change");
+    tracing::info!(job = id.0, kind = job.kind, table = job.table, "resuming DDL job");
     let progress = known.as_ref().map_or_else(Progress::default, Progress::resumed);
     drop(Runner::resumed(job, progress, host.clone()).start(own));
     Ok(())
 }
 
-/// Forgets all but the last jobs that are over, and ends those whose servers are gone before they began.
+/// Deletes the oldest finished jobs, and cancels queued jobs whose server has died.
 async fn forget(host: &Host) -> Result<()> {
     let client = host.catalog.client();
     let snapshot = client.snapshot(Timestamp::MAX);

@@ -1,8 +1,8 @@
-//! What ADMIN SHOW DDL JOBS calls a change, in TiDB's words.
+//! Job type names for ADMIN SHOW DDL JOBS, as in TiDB.
 
 use rutile_parser::ast::{AlterAction, IndexKind, TableConstraint, TableOption};
 
-/// An ALTER TABLE: its only action, or that there are several.
+/// Returns the job type of an ALTER TABLE: that of its only action, or the multi-schema change type.
 pub fn of_alter(actions: &[AlterAction]) -> &'static str {
     let mut kinds = actions.iter().filter_map(of_action);
     match (kinds.next(), kinds.next()) {
@@ -12,7 +12,7 @@ pub fn of_alter(actions: &[AlterAction]) -> &'static str {
     }
 }
 
-/// `None` for what says only how it is to be done.
+/// Returns the job type of an action, or `None` for a clause that only selects how the change is done.
 fn of_action(action: &AlterAction) -> Option<&'static str> {
     use AlterAction as A;
     Some(match action {

@@ -1,8 +1,9 @@
-//! Changes of tables as jobs: durable, and carried on by another server when the one that runs them is gone.
+//! DDL jobs: durable table changes that another server resumes if their owner dies.
 //!
-//! A job leads from one definition of a table to another ([`stages`]); each step is one transaction that writes the table's next
-//! definition and the job's record ([`step`]). The server that accepted the statement runs it in a task of its own ([`run`]), for which
-//! the client waits; when a server is gone, the one that leads goes on from the record ([`keeper`]).
+//! A job moves a table from one definition to another through a sequence of `stages`. Each `step` is one
+//! transaction that writes the table's next definition and the job record. The server that accepted the
+//! statement runs the job in its own task (`run`) while the client waits. If that server dies, the leader
+//! resumes the job from its record (`failover`).
 
 pub mod claim;
 pub mod context;
@@ -40,17 +41,17 @@ use context::Host;
 use progress::Halt;
 use run::{Runner, is_outage};
 
-/// How often a client's line in the process list is brought up to date.
+/// Interval between updates of the client's state in the process list.
 const SHOW_PAUSE: Duration = Duration::from_millis(200);
-/// How often a client that waits for another server's job looks at its record.
+/// Polling interval of a client that waits for a job owned by another server.
 const FOLLOW_PAUSE: Duration = Duration::from_millis(500);
-/// So much of a statement is kept.
+/// Maximum length of the statement text stored in a job record.
 const STATEMENT_BYTES_MAX: usize = 4096;
 
-/// Tables with fewer rows are stored anew while nobody writes to them.
+/// Tables below this row count are rebuilt under a write lock instead of online.
 const ROWS_FEW: usize = 2000;
 
-/// How many rows a table has, as far as that decides how it is changed.
+/// The size class of a table, which decides how it is altered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Rows {
     None,
@@ -59,7 +60,11 @@ pub enum Rows {
 }
 
 impl Rows {
-    /// Of a table.
+    /// Determines the size class of a table.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a timestamp or scan request fails.
     pub async fn of(client: &Client, table: &TableInfo) -> Result<Rows> {
         let snapshot = client.snapshot(client.timestamp().await?);
         let mut found = 0;
@@ -68,7 +73,8 @@ impl Rows {
                 ScanOptions { limit: Some(ROWS_FEW - found), key_only: true, ..ScanOptions::default() };
             found += snapshot.scan(row::row_range(id), options).collect().await?.len();
             if found >= ROWS_FEW {
-                // Stores of another make cannot tell what is written meanwhile.
+                // Other store implementations cannot report concurrent changes, so the rebuild must be
+                // offline.
                 return Ok(if client.has(rutile_client::Feature::Files) { Rows::Many } else { Rows::Few });
             }
         }
@@ -76,7 +82,12 @@ impl Rows {
     }
 }
 
-/// The first step of an ALTER: all of it, if nothing but the description changes. `queued`: as what it has waited. `anew`: its rows are stored anew, so many.
+/// Creates the job of an ALTER TABLE and computes its first step, which completes a metadata-only change.
+/// `queued` is the job's record if it had to wait. `rebuild` is the table's size class if it must be rebuilt.
+///
+/// # Errors
+///
+/// Returns `SchemaChanged` if the table no longer exists, or fails if the first step is invalid.
 pub fn begin(
     altered: Altered,
     queued: Option<Job>,
@@ -91,7 +102,7 @@ pub fn begin(
     let mut target = altered.table;
     if anew.is_some() {
         match altered.of_partitions {
-            // The others keep their rows.
+            // The other partitions keep their rows.
             true => target.number_new_partitions(|| ids.next_id()),
             false => target.renumber(ids.take(&target)),
         }
@@ -120,7 +131,8 @@ pub fn begin(
     step::step(&job, to, schema)
 }
 
-/// The changes of a statement that is done with them, and a record of it. Nothing is kept of one that changes nothing.
+/// Appends a finished job record to the changes of a single-step statement. A statement without changes gets
+/// no record.
 pub fn noted(
     mut changes: Vec<Change>,
     kind: &str,
@@ -152,11 +164,11 @@ pub fn noted(
     changes
 }
 
-/// What is kept of a change that one step makes.
+/// Creates the record of a finished single-step job.
 fn record(kind: &str, schema: &InfoSchema, ctx: &StatementContext, catalog: &Catalog) -> Job {
     let text = &ctx.text[..ctx.text.len().min(STATEMENT_BYTES_MAX)];
     Job {
-        // Every change of the catalog has a version of its own, and begins one job at most.
+        // Every catalog change has its own version and starts at most one job, so the version is a unique ID.
         id: JobId(schema.version() + 1),
         statement: String::from_utf8_lossy(text).into_owned(),
         kind: kind.to_owned(),
@@ -175,7 +187,12 @@ fn record(kind: &str, schema: &InfoSchema, ctx: &StatementContext, catalog: &Cat
     }
 }
 
-/// Runs what is left of a job, and waits for its end. It goes on without the client if that goes, and is undone by KILL.
+/// Runs the remaining steps of a job and waits for it to end. The job continues if the client disconnects and
+/// is rolled back by KILL.
+///
+/// # Errors
+///
+/// Returns the error that made the job roll back, or `QueryInterrupted`.
 pub async fn finish(job: Job, ctx: &StatementContext, catalog: &Arc<Catalog>) -> Result<()> {
     if job.state.is_over() {
         return Ok(());
@@ -186,7 +203,7 @@ pub async fn finish(job: Job, ctx: &StatementContext, catalog: &Arc<Catalog>) ->
         memory: Arc::clone(&ctx.memory),
     };
     let (id, kind) = (job.id, job.kind.clone());
-    // This server may have stood still since the first step, and have taken the job up as a left one.
+    // If this server stalled after the first step, its failover task may already have resumed the job.
     let Some(own) = catalog.take_job(id) else { return follow(id, ctx, catalog).await };
     let (progress, mut running) = Runner::new(job, host).start(own);
     let mut killed = false;
@@ -206,7 +223,7 @@ pub async fn finish(job: Job, ctx: &StatementContext, catalog: &Arc<Catalog>) ->
             () = tokio::time::sleep(SHOW_PAUSE) => {}
         }
     };
-    match done.unwrap_or_else(|error| Err(Error::internal(format!("a job ended early: {error}")))) {
+    match done.unwrap_or_else(|error| Err(Error::internal(format!("DDL job task failed: {error}")))) {
         Err(_) if progress.halted() == Some(Halt::LetGo) => follow(id, ctx, catalog).await,
         Err(error) => Err(error),
         Ok(outcome) => {
@@ -219,7 +236,7 @@ pub async fn finish(job: Job, ctx: &StatementContext, catalog: &Arc<Catalog>) ->
     }
 }
 
-/// Waits for the end of a job that another server has.
+/// Waits for a job that is run by another server or task.
 async fn follow(id: JobId, ctx: &StatementContext, catalog: &Catalog) -> Result<()> {
     loop {
         ctx.check_cancelled()?;
@@ -228,7 +245,8 @@ async fn follow(id: JobId, ctx: &StatementContext, catalog: &Catalog) -> Result<
             Err(error) => return Err(error),
             Ok(Some(job)) if !job.state.is_over() => {}
             Ok(Some(job)) if job.state == JobState::Done => {
-                // The client's next statement is to see it. This server learns it in any case before it commits.
+                // Refresh so that the client's next statement sees the change. A failure is harmless: the
+                // server reloads before it commits.
                 drop(catalog.refresh().await);
                 return Ok(());
             }

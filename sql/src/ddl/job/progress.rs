@@ -1,4 +1,4 @@
-//! How far a job is: shared by who does the work, who waits for it, and who writes it down for others.
+//! In-memory job progress, shared by the worker, the waiting client and the task that persists it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -14,54 +14,54 @@ use rutile_catalog::model::TableId;
 use rutile_catalog::model::job::{Anchor, JobProgress, Stage as JobStage};
 use rutile_error::Result;
 
-/// How soon work that is held back learns of another limit.
+/// Maximum time before throttled work notices a new rate limit.
 const LIMIT_LOOK: Duration = Duration::from_millis(100);
 
-/// Why a job stops.
+/// The reason that a job is stopping.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Halt {
-    /// It is to be undone, as somebody asked for it.
+    /// The user cancelled the job; it must roll back.
     Cancelled,
-    /// The statement was killed that waits for it: it is to be undone.
+    /// The waiting statement was killed; the job must roll back.
     Killed,
-    /// It goes on later.
+    /// The user paused the job.
     Paused,
-    /// Another server goes on with it, or this one stops.
+    /// Another server has taken over the job, or this server is stopping.
     LetGo,
 }
 
-/// What the next server goes on from.
+/// The state from which the next job owner resumes.
 #[derive(Default)]
 struct Kept {
-    /// Disjoint, in order.
+    /// Finished ranges, disjoint and sorted.
     finished: Vec<KeyRange>,
-    /// Those of finished ranges.
+    /// Number of rows in the finished ranges.
     rows: u64,
     anchor: Option<Anchor>,
 }
 
-/// Rows that are done, and what there is to say against going on.
+/// The progress, rate limit and stop signal of a running job.
 #[derive(Default)]
 pub struct Progress {
     rows_done: AtomicU64,
     rows_estimated: AtomicU64,
-    /// 0 for any number.
+    /// Rate limit; 0 means unlimited.
     rows_per_s_max: AtomicU64,
-    /// When rows were let pass last.
+    /// When the rate limiter last admitted rows.
     paced: Mutex<Option<Instant>>,
     kept: Mutex<Kept>,
-    /// Versions were kept for it.
+    /// Whether a checkpoint was ever created, so that a service safe point may exist.
     was_anchored: AtomicBool,
     job_stage: Mutex<JobStage>,
     stage: Arc<Stage>,
     halted: Mutex<(Option<Halt>, CancellationToken)>,
     changed: Notify,
-    /// What evaluation polls.
+    /// The flag polled by expression evaluation.
     killed: Arc<AtomicBool>,
 }
 
 impl Progress {
-    /// As it was written down.
+    /// Restores saved progress.
     pub fn resumed(known: &JobProgress) -> Progress {
         Progress {
             rows_done: AtomicU64::new(known.rows_finished),
@@ -76,7 +76,8 @@ impl Progress {
         }
     }
 
-    /// Rows are looked at in a stage, so many as it seems. What is finished stays so within one stage.
+    /// Enters a stage that processes about `rows_estimated` rows. Finished ranges are retained if the stage
+    /// is unchanged.
     pub fn enter(&self, stage: JobStage, rows_estimated: u64) {
         self.rows_estimated.store(rows_estimated, Ordering::Relaxed);
         if std::mem::replace(&mut *self.job_stage.lock(), stage) != stage {
@@ -84,23 +85,28 @@ impl Progress {
         }
     }
 
-    /// All rows are to be done again.
+    /// Discards all progress.
     pub fn restart(&self) {
         self.rows_done.store(0, Ordering::Relaxed);
         *self.kept.lock() = Kept::default();
     }
 
-    /// The rows of ranges that are not finished are to be done again.
+    /// Resets the row count to that of the finished ranges.
     pub fn rewind(&self) {
         self.rows_done.store(self.kept.lock().rows, Ordering::Relaxed);
     }
 
-    /// What all ranges of this stage have in common, if they have.
+    /// Returns the checkpoint of the current stage, if any.
     pub fn anchor(&self) -> Option<Anchor> {
         self.kept.lock().anchor.clone()
     }
 
-    /// The timestamp at which whatever goes `into` this id is read and stored: always the same, also in the next server.
+    /// Returns the checkpoint timestamp for backfilling the table `target_id`, creating the checkpoint if
+    /// necessary. The timestamp survives failover.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a timestamp cannot be obtained.
     pub async fn anchored(&self, into: TableId, client: &Client) -> Result<Timestamp> {
         if let Some(anchor) = self.anchor() {
             return Ok(Timestamp(anchor.at));
@@ -111,44 +117,45 @@ impl Progress {
         Ok(ts)
     }
 
-    /// Whether there has ever been an anchor.
+    /// Returns whether a checkpoint was ever created.
     pub fn was_anchored(&self) -> bool {
         self.was_anchored.load(Ordering::Relaxed)
     }
 
-    /// Notes what is true of the anchor now.
+    /// Updates the checkpoint, if there is one.
     pub fn edit_anchor(&self, edit: impl FnOnce(&mut Anchor)) {
         if let Some(anchor) = &mut self.kept.lock().anchor {
             edit(anchor);
         }
     }
 
-    /// The stage in which rows are looked at.
+    /// Returns the stage that the progress applies to.
     pub fn job_stage(&self) -> JobStage {
         *self.job_stage.lock()
     }
 
-    /// What the job waits for.
+    /// Returns the wait state shown in the process list.
     pub fn stage(&self) -> &Arc<Stage> {
         &self.stage
     }
 
-    /// More rows are done.
+    /// Adds to the number of processed rows.
     pub fn add_rows(&self, rows: u64) {
         self.rows_done.fetch_add(rows, Ordering::Relaxed);
     }
 
-    /// From now on so many rows a second at most; 0 for any number.
+    /// Sets the rate limit in rows per second. 0 means unlimited.
     pub fn set_limit(&self, rows_per_s: u64) {
         self.rows_per_s_max.store(rows_per_s, Ordering::Relaxed);
     }
 
-    /// Rows a second at most.
+    /// Returns the rate limit in rows per second, if any.
     pub fn limit(&self) -> Option<u64> {
         Some(self.rows_per_s_max.load(Ordering::Relaxed)).filter(|limit| *limit > 0)
     }
 
-    /// As [`Progress::add_rows`], no faster than the limit allows. For work that no writer waits for.
+    /// Like [`Self::add_rows`], but sleeps to respect the rate limit. Must not be used while writers are
+    /// blocked.
     pub async fn pace(&self, mut rows: u64) {
         let mut since = self.paced.lock().unwrap_or_else(Instant::now);
         while let Some(limit) = self.limit().filter(|_| rows > 0 && self.halted().is_none()) {
@@ -162,12 +169,12 @@ impl Progress {
         *self.paced.lock() = Some(Instant::now());
     }
 
-    /// Nothing is left to be done between two keys, whatever happens to this server now. One range is worked on at a time.
+    /// Marks a range as durably finished. Only one range may be in progress at a time.
     pub fn finish(&self, range: KeyRange) {
         self.finish_with(range, |_| {});
     }
 
-    /// The same; `edit` notes what came of the range.
+    /// Like [`Self::finish`], but `edit` also records the range's results in the checkpoint.
     pub fn finish_with(&self, range: KeyRange, edit: impl FnOnce(&mut Anchor)) {
         let mut kept = self.kept.lock();
         kept.rows = self.rows_done.load(Ordering::Relaxed);
@@ -186,7 +193,7 @@ impl Progress {
         kept.finished = merged;
     }
 
-    /// What of a range is still to be done.
+    /// Returns the unfinished parts of `range`.
     pub fn left_of(&self, range: &KeyRange) -> Vec<KeyRange> {
         let mut left = Vec::new();
         let mut start = range.start.clone();
@@ -205,7 +212,7 @@ impl Progress {
         left
     }
 
-    /// What the next server is to know.
+    /// Returns the progress record to persist for the next job owner.
     pub fn to_be_kept(&self, rows_per_s: f64) -> JobProgress {
         let (rows_done, rows_estimated) = self.rows();
         let stage = self.job_stage();
@@ -221,16 +228,17 @@ impl Progress {
         }
     }
 
-    /// Rows done, and how many there are by estimate.
+    /// Returns the number of processed rows and the estimated total.
     pub fn rows(&self) -> (u64, u64) {
         let done = self.rows_done.load(Ordering::Relaxed);
         (done, self.rows_estimated.load(Ordering::Relaxed).max(done))
     }
 
-    /// Asks the work to stop. The first reason counts, but undoing comes before a pause.
+    /// Requests a stop. The first reason wins, except that a pause can be overridden and loss of ownership
+    /// overrides everything.
     pub fn halt(&self, why: Halt) {
         let mut halted = self.halted.lock();
-        // Whatever was wished of a job that is another server's by now, that one says what became of it.
+        // Once another server owns the job, that server decides the outcome regardless of earlier requests.
         if why == Halt::LetGo || matches!(halted.0, None | Some(Halt::Paused)) {
             halted.0 = Some(why);
             halted.1.cancel();
@@ -239,19 +247,19 @@ impl Progress {
         }
     }
 
-    /// Why the work stops.
+    /// Returns the reason for the requested stop, if any.
     pub fn halted(&self) -> Option<Halt> {
         self.halted.lock().0
     }
 
-    /// What has stopped goes on, if only to be undone.
+    /// Clears the stop request, so that the job can resume or roll back.
     pub fn go_on(&self) {
         *self.halted.lock() = (None, CancellationToken::new());
         self.killed.store(false, Ordering::Relaxed);
         self.changed.notify_waiters();
     }
 
-    /// Returns when something holds of the reason to stop.
+    /// Waits until the stop reason satisfies `predicate`.
     pub async fn until(&self, holds: impl Fn(Option<Halt>) -> bool) {
         loop {
             let changed = self.changed.notified();
@@ -264,7 +272,7 @@ impl Progress {
         }
     }
 
-    /// For the process list: `add index: 1200 of about 5000 rows (24 %)`.
+    /// Formats the state for the process list, such as `add index: 1200 of about 5000 rows (24 %)`.
     pub fn describe(&self, kind: &str) -> String {
         let (done, all) = self.rows();
         match (self.halted(), self.stage.text()) {
@@ -275,12 +283,12 @@ impl Progress {
         }
     }
 
-    /// Set when the work is to stop.
+    /// Returns a token that is cancelled when a stop is requested.
     pub fn token(&self) -> CancellationToken {
         self.halted.lock().1.clone()
     }
 
-    /// The same for evaluation.
+    /// Returns the flag that tells expression evaluation to stop.
     pub fn killed(&self) -> Arc<AtomicBool> {
         Arc::clone(&self.killed)
     }

@@ -1,6 +1,8 @@
-//! A change that waits for another one of its table: others see it, and may ask that it be given up.
+//! Queued DDL jobs. An ALTER TABLE that waits for another change to its table is visible to other sessions
+//! and can be cancelled.
 //!
-//! Nothing has begun yet. So it belongs to its client, and is given up when that goes, or its server.
+//! A queued job has not changed anything yet, so it is tied to its client and is cancelled if the client or
+//! its server goes away.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -21,10 +23,10 @@ use rutile_error::{Error, Result};
 use rutile_parser::ast::AlterAction;
 use rutile_planner::context::StatementContext;
 
-/// How often somebody's wish is looked for.
+/// Polling interval for cancel requests.
 const TICK: Duration = Duration::from_millis(250);
 
-/// An ALTER's place in the queue, once it has to wait.
+/// The queue entry of an ALTER TABLE, recorded once the statement has to wait.
 pub struct Place<'a> {
     ctx: &'a StatementContext,
     catalog: &'a Arc<Catalog>,
@@ -34,17 +36,21 @@ pub struct Place<'a> {
 }
 
 impl<'a> Place<'a> {
-    /// Nobody knows of it yet.
+    /// Creates an entry that has no job record yet.
     pub fn new(ctx: &'a StatementContext, catalog: &'a Arc<Catalog>) -> Self {
         Place { ctx, catalog, job: Mutex::default(), is_unwanted: Arc::default(), watching: Mutex::default() }
     }
 
-    /// The job that is to begin from here.
+    /// Returns the queued job record, if there is one.
     pub fn job(&self) -> Option<Job> {
         self.job.lock().clone()
     }
 
-    /// The table is another one's: from now on this is a job that waits.
+    /// Records the statement as a queued job because its table is busy. Does nothing if it is already queued.
+    ///
+    /// # Errors
+    ///
+    /// Returns error 8214 if the job has been cancelled, or fails if the record cannot be written.
     pub async fn wait(&self, database: &str, table: &TableInfo, actions: &[AlterAction]) -> Result<()> {
         if self.is_unwanted.load(Ordering::Relaxed) {
             return Err(cancelled());
@@ -80,19 +86,27 @@ impl<'a> Place<'a> {
         Ok(())
     }
 
-    /// Whether somebody has asked that it be given up.
+    /// Returns whether the user has cancelled the queued job.
     pub fn is_unwanted(&self) -> bool {
         self.is_unwanted.load(Ordering::Relaxed)
     }
 
-    /// It will not begin.
+    /// Marks the queued job, if any, as cancelled with `error`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the record cannot be written.
     pub async fn leave(&self, error: &Error) -> Result<()> {
         let Some(job) = self.job() else { return Ok(()) };
         give_up(job, error, self.catalog).await
     }
 }
 
-/// Ends the record of a change that has not begun.
+/// Marks a job that never started as cancelled.
+///
+/// # Errors
+///
+/// Fails if the record cannot be written.
 pub async fn give_up(mut job: Job, error: &Error, catalog: &Catalog) -> Result<()> {
     job.state = JobState::Cancelled;
     job.ended_ms = Some(now_ms());

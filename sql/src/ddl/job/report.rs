@@ -1,4 +1,5 @@
-//! Writes down how far a running job is, and looks what people ask of it.
+//! The background task of a running job: saves its progress, polls for control requests and renews its
+//! service safe point.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -12,14 +13,14 @@ use rutile_catalog::meta;
 use rutile_catalog::model::job::{Job, Wish};
 use rutile_error::Result;
 
-/// How often somebody's wish is looked for.
+/// Polling interval for control requests.
 const TICK: Duration = Duration::from_millis(250);
-/// Ticks between two notes.
+/// Number of ticks between progress saves.
 const NOTE_TICKS: u32 = 2;
-/// Ticks after which it is said again which versions are needed.
+/// Number of ticks between renewals of the service safe point.
 const VERSIONS_TICKS: u32 = 120;
 
-/// Works until it is aborted.
+/// Runs until the task is aborted or the server stops.
 pub async fn keep(job: Job, host: Host, progress: Arc<Progress>) {
     let claim = Claim::new(&job, host.catalog.client());
     let mut speed = Speed { at: Instant::now(), rows: progress.rows().0, rows_per_s: 0.0 };
@@ -30,14 +31,14 @@ pub async fn keep(job: Job, host: Host, progress: Arc<Progress>) {
             () = tokio::time::sleep(TICK) => {}
         }
         if let Err(error) = heed(&job, &host, &progress).await {
-            tracing::debug!(job = job.id.0, %error, "nobody can be asked what is wished of a job");
+            tracing::debug!(job = job.id.0, %error, "failed to read DDL job control requests");
         }
         tick = tick.wrapping_add(1);
         if tick.is_multiple_of(NOTE_TICKS) {
             match claim.note(&progress, speed.measure(&progress)).await {
                 Ok(true) => {}
                 Ok(false) => progress.halt(Halt::LetGo),
-                Err(error) => tracing::debug!(job = job.id.0, %error, "a job's progress is not written down"),
+                Err(error) => tracing::debug!(job = job.id.0, %error, "failed to save DDL job progress"),
             }
         }
         versions_in = u32::saturating_sub(versions_in, 1);
@@ -47,7 +48,7 @@ pub async fn keep(job: Job, host: Host, progress: Arc<Progress>) {
             match claim.keep_versions(Timestamp(anchor.at)).await {
                 Ok(_) => versions_in = VERSIONS_TICKS,
                 Err(error) => {
-                    tracing::debug!(job = job.id.0, %error, "what a job reads is kept only by its server");
+                    tracing::debug!(job = job.id.0, %error, "failed to renew the DDL job service safe point");
                 }
             }
         }
@@ -66,7 +67,7 @@ async fn heed(job: &Job, host: &Host, progress: &Progress) -> Result<()> {
     Ok(())
 }
 
-/// Rows per second, of late.
+/// An exponential moving average of rows per second.
 struct Speed {
     at: Instant,
     rows: u64,

@@ -1,4 +1,4 @@
-//! Runs a job from the stage it is at to its end, or back.
+//! The DDL job runner: drives a job from its current stage to completion, or rolls it back.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,48 +26,48 @@ use rutile_catalog::service::active_changes::OwnChange;
 use rutile_error::panic::contained;
 use rutile_error::{Error, Result};
 
-/// How long a step that must be made and cannot waits for better times.
+/// Backoff before retrying a step that must eventually succeed.
 const AGAIN_PAUSE: Duration = Duration::from_millis(500);
-/// How long those who read a table as it was are waited for when there is no way back.
+/// Metadata lock timeout once the job can no longer be rolled back.
 const PATIENCE: Duration = Duration::from_secs(3600);
 
-/// What a job has to tell its client.
+/// The result that a job reports to its client.
 #[derive(Default)]
 pub struct Outcome {
     pub affected_rows: u64,
     pub warnings: Vec<Warning>,
 }
 
-/// What a job's record says, beside what its runner knew.
+/// How the stored job record compares with the runner's copy.
 enum Record {
-    /// The same.
+    /// The record matches.
     Level,
-    /// A step was made whose answer did not come back.
+    /// A step was committed, but its response was lost.
     Ahead,
-    /// It is over or another server's, or this one stops.
+    /// The job has ended, another server owns it, or this server is stopping.
     Lost,
 }
 
-/// A job on its way, in the server that has it.
+/// Runs a job on its owner.
 pub struct Runner {
     host: Host,
     job: Job,
     progress: Arc<Progress>,
     outcome: Outcome,
-    /// There may be rows of a copy already.
+    /// Whether the rebuild target may already contain rows.
     has_copied: bool,
-    /// The copy that was made while the table was in use.
+    /// The online rebuild in progress.
     follower: Option<Follower>,
 }
 
 impl Runner {
-    /// A job that has just begun here.
+    /// Creates the runner of a job that has just started on this server.
     pub fn new(job: Job, host: Host) -> Runner {
         let (progress, outcome) = (Arc::default(), Outcome::default());
         Runner { host, job, progress, outcome, has_copied: false, follower: None }
     }
 
-    /// A job that another server has left.
+    /// Creates the runner of a job taken over from another server.
     pub fn resumed(job: Job, progress: Progress, host: Host) -> Runner {
         if job.state == JobState::Paused {
             progress.halt(Halt::Paused);
@@ -75,7 +75,7 @@ impl Runner {
         Runner { progress: Arc::new(progress), has_copied: true, ..Runner::new(job, host) }
     }
 
-    /// Runs it in a task of its own.
+    /// Spawns the runner as a task.
     pub fn start(mut self, own: OwnChange) -> (Arc<Progress>, JoinHandle<Result<Outcome>>) {
         let progress = Arc::clone(&self.progress);
         let running = tokio::spawn(async move {
@@ -87,7 +87,7 @@ impl Runner {
                 && self.progress.halted() != Some(Halt::LetGo)
                 && let Err(error) = self.claim().release_versions().await
             {
-                tracing::debug!(%error, "old versions are kept for a while");
+                tracing::debug!(%error, "failed to remove the service safe point; it will expire");
             }
             drop(own);
             done.map(|()| self.outcome)
@@ -99,7 +99,7 @@ impl Runner {
         Claim::new(&self.job, self.host.catalog.client())
     }
 
-    /// What was broken off, here or in another server, goes on where it can.
+    /// Prepares to resume interrupted work, from the checkpoint if it is still valid.
     async fn resume(&mut self) -> Result<()> {
         if let Some(anchor) = self.progress.anchor()
             && !self.claim().keep_versions(Timestamp(anchor.at)).await?
@@ -109,7 +109,7 @@ impl Runner {
         self.progress.rewind();
         let work = self.work()?;
         if work.in_use && work.stage == Stage::Frozen {
-            // Nobody is to wait while the copy is looked at.
+            // Unblock writers while the copy is being checked.
             self.step(Stage::Copying).await?;
         }
         Ok(())
@@ -136,7 +136,7 @@ impl Runner {
                 Record::Level => {}
             }
             if stages::is_irrevocable(&*self.work()?) {
-                tracing::info!(job = self.job.id.0, %error, "a schema change that cannot be undone goes on");
+                tracing::info!(job = self.job.id.0, %error, "retrying a DDL job that can no longer be rolled back");
                 tokio::time::sleep(AGAIN_PAUSE).await;
                 continue;
             }
@@ -158,16 +158,16 @@ impl Runner {
         }
     }
 
-    /// Leaves the work as it is until it can go on: at once, after a pause, or when the stores are back.
+    /// Suspends the job until it can continue: immediately, after a pause, or once the cluster is reachable.
     async fn break_off(&mut self, cause: &Error) {
         self.follower = None;
         if is_outage(cause) {
-            tracing::info!(job = self.job.id.0, error = %cause, "a schema change waits for the cluster");
-            let _shown = self.progress.stage().enter(format!("to be tried again: {cause}"));
+            tracing::info!(job = self.job.id.0, error = %cause, "DDL job is waiting for the cluster to become available");
+            let _shown = self.progress.stage().enter(format!("will retry: {cause}"));
             tokio::time::sleep(AGAIN_PAUSE).await;
         }
         if let Err(error) = self.pause().await {
-            tracing::info!(job = self.job.id.0, %error, "a schema change is still to be paused");
+            tracing::info!(job = self.job.id.0, %error, "failed to pause DDL job; will retry");
             tokio::time::sleep(AGAIN_PAUSE).await;
         }
     }
@@ -176,7 +176,7 @@ impl Runner {
         self.job.work.clone().ok_or(Error::SchemaChanged)
     }
 
-    /// Stage after stage.
+    /// Runs the remaining stages.
     async fn go_on(&mut self) -> Result<()> {
         loop {
             self.wait().await?;
@@ -192,7 +192,7 @@ impl Runner {
         }
     }
 
-    /// Waits until nobody works with what was before this stage.
+    /// Waits until no session uses a definition from before the current stage.
     async fn wait(&self) -> Result<()> {
         let work = self.work()?;
         let table = step::table_id(&work);
@@ -204,7 +204,7 @@ impl Runner {
         }
         let is_irrevocable = stages::is_irrevocable(&work);
         let limit = if is_irrevocable { PATIENCE } else { Duration::from_millis(work.settings.wait_ms) };
-        // What was asked a moment too late is not heeded.
+        // A request that arrived after the point of no return is ignored.
         let stops = |why: Option<Halt>| why.is_some_and(|why| why == Halt::LetGo || !is_irrevocable);
         tokio::select! {
             biased;
@@ -213,7 +213,7 @@ impl Runner {
         }
     }
 
-    /// What a stage has to do with the rows that are there.
+    /// Processes the existing rows for the current stage: backfill, rebuild or validation.
     async fn look_at_rows(&mut self, work: &Work) -> Result<()> {
         let catalog = Arc::clone(&self.host.catalog);
         let rows = self.host.statistics.counts(work.old.id).map_or(0, |counts| counts.rows.max(0) as u64);
@@ -234,7 +234,8 @@ impl Runner {
                     unsettled.extend(filled.map(|unsettled| (unsettled, table)));
                 }
                 if !unsettled.is_empty() {
-                    // The same once more, as a new version: whoever may not have seen all entries is waited for.
+                    // Repeat the stage as a new version, to wait for transactions that may not have seen all
+                    // entries.
                     self.step(work.stage).await?;
                     self.wait().await?;
                 }
@@ -276,7 +277,7 @@ impl Runner {
                 let table = step::table_id(work);
                 let rows = judge::judge(table, &catalog.snapshot(), &self.progress, &ctx).await?;
                 if self.outcome.affected_rows == 0 {
-                    // MySQL copies them then, once.
+                    // MySQL copies the table in this case and counts each row once.
                     self.outcome.affected_rows += rows;
                 }
             }
@@ -292,7 +293,7 @@ impl Runner {
         }
     }
 
-    /// If there may be something of a copy, it is given up, and another one begun.
+    /// Discards a possibly partial copy by assigning new IDs to the rebuild target.
     async fn copy_elsewhere(&mut self) -> Result<()> {
         if !std::mem::replace(&mut self.has_copied, true) {
             return Ok(());
@@ -326,7 +327,8 @@ impl Runner {
         Ok(())
     }
 
-    /// Changes the catalog, and the job's record with it, if that is as this server knows it.
+    /// Commits a catalog change together with the job record, provided that the stored record matches the
+    /// runner's copy.
     async fn change(
         &self,
         mut decide: impl FnMut(&InfoSchema, &mut Ids) -> Result<(Job, Vec<Change>)>,
@@ -349,7 +351,7 @@ impl Runner {
         changed.ok_or(Error::SchemaChanged)
     }
 
-    /// Finds out how the job stands after a failure, however long that takes.
+    /// Reads the job record after a failure, retrying until it succeeds or ownership is lost.
     async fn read_record(&mut self) -> Record {
         let catalog = Arc::clone(&self.host.catalog);
         let (client, id, stage) = (catalog.client(), self.job.id, Arc::clone(self.progress.stage()));
@@ -367,7 +369,7 @@ impl Runner {
                 }
                 Ok(_) => self.progress.halt(Halt::LetGo),
                 Err(error) => {
-                    shown.get_or_insert_with(|| stage.enter(format!("to be tried again: {error}")));
+                    shown.get_or_insert_with(|| stage.enter(format!("will retry: {error}")));
                     tokio::time::sleep(AGAIN_PAUSE).await;
                 }
             }
@@ -375,11 +377,11 @@ impl Runner {
         Record::Lost
     }
 
-    /// Rests until somebody wants it to go on, or to be undone.
+    /// Waits until a paused job is resumed or cancelled.
     async fn pause(&mut self) -> Result<()> {
         let work = self.work()?;
         if work.anew && work.stage > Stage::Copying {
-            // Nobody is to wait for the table meanwhile.
+            // Do not block the table while paused.
             self.step(Stage::Copying).await?;
         }
         if self.progress.halted() != Some(Halt::Paused) && self.job.state != JobState::Paused {
@@ -387,7 +389,7 @@ impl Runner {
         }
         self.record(JobState::Paused).await?;
         self.progress.until(|why| why != Some(Halt::Paused)).await;
-        // If this cannot be written down now, the next step does it.
+        // If saving the state fails now, the next step saves it.
         self.job.state = JobState::Running;
         self.record(JobState::Running).await
     }
@@ -403,7 +405,7 @@ impl Runner {
         Ok(())
     }
 
-    /// Makes the table what it was. `asked`: somebody wanted it so.
+    /// Restores the table's old definition. `cancelled_by_user` selects the job's final state.
     async fn roll_back(&mut self, asked: bool) {
         self.progress.go_on();
         loop {
@@ -416,12 +418,13 @@ impl Runner {
             };
             match self.step(to).await {
                 Ok(()) if to == Stage::Begun => return,
-                // A transaction that is open for longer may find a duplicate that is none: it does no harm.
+                // Ignore a timeout: a longer-running transaction may see a spurious duplicate, which is
+                // harmless.
                 Ok(()) => drop(self.wait().await),
                 Err(error) => {
-                    tracing::warn!(job = self.job.id.0, %error, "a schema change is still to be undone");
+                    tracing::warn!(job = self.job.id.0, %error, "failed to roll back DDL job; will retry");
                     match self.read_record().await {
-                        // The record tells the client what has become of it.
+                        // The client learns the outcome from the job record.
                         Record::Lost => return,
                         Record::Ahead => drop(self.wait().await),
                         Record::Level => tokio::time::sleep(AGAIN_PAUSE).await,
@@ -432,13 +435,13 @@ impl Runner {
     }
 }
 
-/// Whether the cluster could not be reached: that is no reason to give a job up.
+/// Returns whether the error means that the cluster is unreachable, which does not fail a job.
 pub fn is_outage(error: &Error) -> bool {
     matches!(error, Error::PdUnavailable { .. } | Error::RegionUnavailable { .. } | Error::ResultUndetermined)
 }
 
-/// Whether the same work may succeed the next time. A pause may be over before the work has noticed that it was to stop; a server that
-/// stood still may have lost its locks.
+/// Returns whether the work may succeed when retried. A pause may end before the worker notices the
+/// interruption, and a stalled server may have lost its locks.
 fn is_passing(error: &Error) -> bool {
     is_outage(error) || matches!(error, Error::QueryInterrupted | Error::WriteConflict { .. })
 }

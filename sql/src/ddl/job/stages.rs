@@ -1,14 +1,14 @@
-//! From one definition of a table to another, after F1 (VLDB '13): a definition for each stage of the way, so that servers at
-//! neighbouring stages do each other no harm.
+//! The stages of an online schema change, following F1 (Rae et al., VLDB 2013). Each stage has a table
+//! definition that is compatible with those of its adjacent stages.
 //!
-//! Nothing here reads or writes anything: any server finds the same way from a job's record.
+//! All functions are pure, so every server derives the same stages from a job record.
 
 use std::sync::Arc;
 
 use rutile_catalog::model::job::{Stage, Work};
 use rutile_catalog::model::{ColumnDefault, ColumnInfo, IndexInfo, SchemaState, TableInfo};
 
-/// The stages of a change that leaves rows where they are.
+/// The stages of an in-place change.
 const IN_PLACE: [Stage; 7] = [
     Stage::Begun,
     Stage::DeleteOnly,
@@ -18,21 +18,21 @@ const IN_PLACE: [Stage; 7] = [
     Stage::Leaving,
     Stage::Done,
 ];
-/// The stages of a change that stores rows anew.
+/// The stages of a table rebuild.
 const ANEW: [Stage; 5] = [Stage::Begun, Stage::Copying, Stage::Frozen, Stage::Judged, Stage::Done];
 
 fn stages(work: &Work) -> &'static [Stage] {
     if work.anew { &ANEW } else { &IN_PLACE }
 }
 
-/// The stage after the present one: the first that changes something, or has something to do with the table's rows.
+/// Returns the next stage that changes the definition or processes rows.
 pub fn next(work: &Work) -> Stage {
     let now = definition(work, work.stage);
     let mut later = stages(work).iter().copied().filter(|stage| *stage > work.stage).peekable();
     while let Some(stage) = later.next() {
         let Some(after) = later.peek() else { break };
         let there = definition(work, stage);
-        // Nobody may write to the new rows while a server still reads the old ones.
+        // The new table must not be written while any server still reads the old one.
         let swaps = work.anew && stage == Stage::Judged;
         if swaps || has_work(work, stage) || there != now && there != definition(work, *after) {
             return stage;
@@ -41,7 +41,7 @@ pub fn next(work: &Work) -> Stage {
     Stage::Done
 }
 
-/// The stage before the present one, on the way back.
+/// Returns the previous stage for a rollback.
 pub fn back(work: &Work) -> Stage {
     if work.anew {
         return Stage::Begun;
@@ -58,12 +58,13 @@ pub fn back(work: &Work) -> Stage {
     Stage::Begun
 }
 
-/// Whether there is no way back: dropped indexes have lost entries, or clients may have used what was added.
+/// Returns whether the job can no longer be rolled back, because dropped indexes have lost entries or clients
+/// may have used what was added.
 pub fn is_irrevocable(work: &Work) -> bool {
     work.stage >= Stage::Public && back(work) != Stage::Begun
 }
 
-/// Whether rows are looked at in this stage.
+/// Returns whether the stage processes existing rows.
 pub fn has_work(work: &Work, stage: Stage) -> bool {
     match stage {
         Stage::WriteOnly => !work.anew && added_indexes(work).next().is_some(),
@@ -74,17 +75,17 @@ pub fn has_work(work: &Work, stage: Stage) -> bool {
     }
 }
 
-/// Whether statements see the target in this stage.
+/// Returns whether statements see the target definition in this stage.
 pub fn shows_target(work: &Work, stage: Stage) -> bool {
     stage >= if work.anew { Stage::Judged } else { Stage::Public }
 }
 
-/// The indexes that the target has and the old table has not.
+/// Returns the indexes that only the target has.
 pub fn added_indexes(work: &Work) -> impl Iterator<Item = &Arc<IndexInfo>> {
     missing_indexes(&work.target, &work.old)
 }
 
-/// The indexes that the old table has and the target has not.
+/// Returns the indexes that only the old table has.
 pub fn dropped_indexes(work: &Work) -> impl Iterator<Item = &Arc<IndexInfo>> {
     missing_indexes(&work.old, &work.target)
 }
@@ -97,7 +98,7 @@ fn missing_columns<'a>(of: &'a TableInfo, from: &'a TableInfo) -> impl Iterator<
     of.columns.iter().filter(|column| from.columns.iter().all(|other| other.id != column.id))
 }
 
-/// The table as everybody knows it in a stage.
+/// Returns the table definition that is published in a stage.
 pub fn definition(work: &Work, stage: Stage) -> TableInfo {
     use SchemaState::{DeleteOnly, WriteOnly};
     match stage {
@@ -112,7 +113,7 @@ pub fn definition(work: &Work, stage: Stage) -> TableInfo {
     }
 }
 
-/// The old table, and what is being added.
+/// Returns the old definition plus the objects being added.
 fn before(work: &Work, state: SchemaState, heeds_keys: bool) -> TableInfo {
     let mut table = TableInfo::clone(&work.old);
     add_columns(&mut table, missing_columns(&work.target, &work.old));
@@ -126,13 +127,13 @@ fn before(work: &Work, state: SchemaState, heeds_keys: bool) -> TableInfo {
     table
 }
 
-/// The target, and what is being dropped.
+/// Returns the target definition plus the objects being dropped.
 fn after(work: &Work, state: SchemaState) -> TableInfo {
     let mut table = done(&work.target);
     add_columns(&mut table, missing_columns(&work.old, &work.target));
     for column in table.columns.iter_mut().filter(|column| !column.state.is_public()) {
         if column.ty.not_null && column.origin_default == ColumnDefault::Null {
-            // What is inserted from now on, for those who still read it.
+            // Rows inserted from now on need a value for readers that still see the column.
             column.origin_default = match &column.default {
                 ColumnDefault::Value(value) => ColumnDefault::Value(value.clone()),
                 _ => ColumnDefault::implicit(&column.ty),
@@ -149,7 +150,7 @@ fn done(target: &TableInfo) -> TableInfo {
     table
 }
 
-/// Columns behind the others, which are written and cannot be named.
+/// Appends columns in the write-only state.
 fn add_columns<'a>(table: &mut TableInfo, columns: impl Iterator<Item = &'a ColumnInfo>) {
     table
         .columns

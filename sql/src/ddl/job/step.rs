@@ -1,5 +1,5 @@
-//! What a step of a job writes: the table's definition at the next stage, whatever follows from it for others, and the job's record,
-//! all in one transaction. It is refused once another server has the job.
+//! One step of a job: the next table definition, the resulting changes to other tables and the job record,
+//! all written in one transaction. A step fails once another server owns the job.
 
 use std::sync::Arc;
 
@@ -15,17 +15,21 @@ use crate::ddl::definition::foreign_key;
 use crate::ddl::definition::foreign_key::Place;
 use crate::ddl::{rename, writable_database};
 
-/// What tells a job from other changes of its table.
+/// Returns the marker that identifies the job in its table's definition.
 pub fn change_of(job: &Job, access: Access) -> TableChange {
     TableChange { server: job.server, job: job.id.0 as u64, recorded: true, access, creates: false }
 }
 
-/// The id under which others find the table.
+/// Returns the ID under which the table is currently published.
 pub fn table_id(work: &Work) -> TableId {
     if shows_target(work, work.stage) { work.target.id } else { work.old.id }
 }
 
-/// The table that a job is about, and its database; an error once another server has the job.
+/// Returns the job's table and its database.
+///
+/// # Errors
+///
+/// Returns `SchemaChanged` if the job has ended or another server owns it.
 pub fn held<'a>(job: &Job, schema: &'a InfoSchema) -> Result<&'a (Arc<DatabaseInfo>, Arc<TableInfo>)> {
     let work = job.work.as_ref().ok_or(Error::SchemaChanged)?;
     let own = change_of(job, Access::All);
@@ -34,7 +38,12 @@ pub fn held<'a>(job: &Job, schema: &'a InfoSchema) -> Result<&'a (Arc<DatabaseIn
     found.filter(|(_, table)| work.stage == Stage::Begun || is_held(table)).ok_or(Error::SchemaChanged)
 }
 
-/// Brings a job to another stage, forward or back.
+/// Computes the job record and catalog changes that move a job forward or back to stage `to`.
+///
+/// # Errors
+///
+/// Returns `SchemaChanged` if ownership was lost or `TableExists` if the new name is taken, or fails if a
+/// foreign key becomes invalid.
 pub fn step(job: &Job, to: Stage, schema: &InfoSchema) -> Result<(Job, Vec<Change>)> {
     let (database, present) = held(job, schema)?;
     let mut work = Work::clone(job.work.as_ref().ok_or(Error::SchemaChanged)?);
@@ -63,7 +72,7 @@ pub fn step(job: &Job, to: Stage, schema: &InfoSchema) -> Result<(Job, Vec<Chang
     table.locks.clone_from(&present.locks);
     table.change = (!is_end).then(|| change_of(job, access(&work, to)));
     if to == Stage::Begun {
-        // Ids are never used again: what is left under them belongs to nobody.
+        // Never reuse IDs, because data may remain under them.
         table.next_column_id = table.next_column_id.max(work.target.next_column_id);
         table.next_index_id = table.next_index_id.max(work.target.next_index_id);
     }
@@ -91,7 +100,7 @@ pub fn step(job: &Job, to: Stage, schema: &InfoSchema) -> Result<(Job, Vec<Chang
     Ok((job, changes))
 }
 
-/// What nobody needs any more when the table is the one or the other.
+/// Returns the deletions of the data that is obsolete once the job ends in stage `end`.
 fn garbage(work: &Work, end: Stage) -> Vec<Change> {
     let (gone, left, dropped): (_, _, Vec<_>) = match end {
         Stage::Done => (&work.old, &work.target, stages::dropped_indexes(work).collect()),
@@ -103,18 +112,18 @@ fn garbage(work: &Work, end: Stage) -> Vec<Change> {
     }
 }
 
-/// What others may do with the table in a stage.
+/// Returns the access that other statements have to the table in a stage.
 pub fn access(work: &Work, stage: Stage) -> Access {
     match stage {
         Stage::Frozen => Access::Read,
-        // The target takes the place of the old table, and may have to give it back.
+        // The target has replaced the old table, but validation may still roll that back.
         Stage::Judged if work.anew && stages::has_work(work, stage) => Access::None,
         Stage::Judged if work.anew => Access::Read,
         _ => Access::All,
     }
 }
 
-/// Where what is added stands or, if nothing is, what is dropped.
+/// Returns the schema state of the added objects or, if there are none, of the dropped ones.
 fn schema_state(work: &Work, stage: Stage) -> SchemaState {
     let only_drops = !work.anew
         && work.target.indexes.len() + work.target.columns.len()
@@ -131,7 +140,7 @@ fn schema_state(work: &Work, stage: Stage) -> SchemaState {
     }
 }
 
-/// Foreign keys that are in both have their parents' names as `present` has them: parents may be renamed meanwhile.
+/// Copies the parent names of foreign keys from `current`, because parents may be renamed while the job runs.
 fn follow_parents(table: &mut Arc<TableInfo>, present: &TableInfo) {
     for key in &present.foreign_keys {
         if !table

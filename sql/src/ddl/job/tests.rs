@@ -1,4 +1,5 @@
-//! The stages of changes, as a script; and what servers at neighbouring stages do to each other's rows and entries.
+//! A golden test of job stages, and a model check that servers at adjacent stages cannot corrupt rows or
+//! indexes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -43,7 +44,8 @@ fn work(create: &str, alter: &str) -> Work {
     }
 }
 
-/// A server that learns of several steps at once still tells the others from before which of them its transactions are.
+/// A server that loads several versions at once must still report the oldest version that its transactions
+/// use.
 #[test]
 fn transactions_are_as_old_as_the_definitions_they_use() {
     let at = |version| TableInfo {
@@ -57,7 +59,8 @@ fn transactions_are_as_old_as_the_definitions_they_use() {
     transaction.touch([&Arc::new(at(5))]);
     let table = [at(5).id];
     assert_eq!(usage.in_use(&schema(5)).user_of_older(&table, 5), None);
-    // Somebody who waits for users of what was before version 8 has to wait for this one, unless it is about another table.
+    // A change that waits for users of versions before 8 must wait for this transaction, unless it concerns
+    // another table.
     let in_use = usage.in_use(&schema(9));
     assert_eq!(in_use.user_of_older(&table, 8), Some(1));
     assert_eq!(in_use.user_of_older(&[], 8), None);
@@ -66,7 +69,7 @@ fn transactions_are_as_old_as_the_definitions_they_use() {
     assert_eq!(usage.in_use(&schema(9)).oldest(), 9);
 }
 
-/// A server that is one version behind reads the old rows, and would miss what is written to the new ones.
+/// A server that is one version behind reads the old table and would miss writes to the new one.
 #[test]
 fn nobody_writes_to_a_copy_before_all_know_it() {
     let work =
@@ -74,7 +77,7 @@ fn nobody_writes_to_a_copy_before_all_know_it() {
     assert_eq!(super::step::access(&work, stages::next(&work)), rutile_catalog::model::Access::Read);
 }
 
-/// All stages, the first being what was.
+/// Returns all stages with their definitions, starting with the old table.
 fn way(mut work: Work) -> Vec<(Stage, TableInfo)> {
     let mut way = vec![(work.stage, definition(&work, work.stage))];
     while work.stage != Stage::Done {
@@ -98,7 +101,7 @@ fn describe(table: &TableInfo) -> String {
     format!("({}) [{}] [{}]", list(columns.collect()), list(indexes.collect()), list(keys.collect()))
 }
 
-/// `UPDATE_GOLDENFILES=1` writes what the script answers now; read the diff.
+/// Run with `UPDATE_GOLDENFILES=1` to regenerate the golden file, then review the diff.
 #[test]
 fn stages_are_as_written() {
     let path = Path::new(&std::env::var("CARGO_MANIFEST_DIR").expect("run by cargo"))
@@ -129,14 +132,14 @@ fn stages_are_as_written() {
     assert_eq!(out.trim_end(), script.trim_end());
 }
 
-/// One row, as it is stored, and all entries of indexes.
+/// A model of storage: one row and all index entries.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Store {
     row: Option<BTreeMap<ColumnId, i64>>,
     entries: BTreeSet<(IndexId, Vec<i64>)>,
 }
 
-/// What servers that know a table as `table` do, by the rules of `table/mutate.rs`.
+/// The operations of a server that sees the definition `table`, following the rules of `table/mutate.rs`.
 impl Store {
     fn read(&self, table: &TableInfo) -> Option<Vec<i64>> {
         let row = self.row.as_ref()?;
@@ -153,7 +156,7 @@ impl Store {
 
     fn write(&self, table: &TableInfo, value: Option<i64>) -> Store {
         let mut store = self.clone();
-        let state = |id| table.indexes.iter().find(|index| index.id == id).expect("its own").state;
+        let state = |id| table.indexes.iter().find(|index| index.id == id).expect("index belongs to the table").state;
         let old = self.read(table);
         if let Some(old) = &old {
             for entry in Store::entries(table, old, |id| state(id).is_deletable()) {
@@ -176,7 +179,7 @@ impl Store {
         store
     }
 
-    /// Every row that was there before gets its entries.
+    /// Backfills the entries of the existing row.
     fn fill(&self, table: &TableInfo, added: &[IndexId]) -> Store {
         let mut store = self.clone();
         if let Some(row) = self.read(table) {
@@ -185,7 +188,7 @@ impl Store {
         store
     }
 
-    /// Whether an index that can be read has another entry than the row's.
+    /// Returns whether a public index disagrees with the row.
     fn is_corrupt(&self, table: &TableInfo) -> bool {
         let public = |id| table.indexes.iter().any(|index| index.id == id && index.state.is_public());
         let wanted: BTreeSet<_> = self
@@ -204,8 +207,8 @@ fn origin(default: &ColumnDefault) -> i64 {
     }
 }
 
-/// Servers at two neighbouring stages insert, change and delete the row in every order; then the later stage is everybody's. Answers
-/// whether anybody could ever read an entry that is wrong, or miss one.
+/// Explores all orders of inserts, updates and deletes by servers at each pair of adjacent stages. Returns
+/// whether any reader can see a wrong or missing index entry.
 fn corrupts(work: &Work, way: &[(Stage, TableInfo)]) -> bool {
     let added: Vec<IndexId> = stages::added_indexes(work).map(|index| index.id).collect();
     let mut reached = BTreeSet::from([Store::default()]);
@@ -247,7 +250,7 @@ fn neighbours_do_each_other_no_harm() {
         assert!(!work.anew, "{alter}");
         let way = way(work.clone());
         assert!(!corrupts(&work, &way), "{alter}");
-        // Without the stages between the same writes leave entries that are wrong.
+        // Without the intermediate stages, the same writes corrupt the index.
         let jump = [way[0].clone(), way[way.len() - 1].clone()];
         assert!(corrupts(&work, &jump), "{alter} in one step");
     }

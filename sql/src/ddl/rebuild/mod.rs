@@ -1,6 +1,7 @@
-//! Stores the rows of a table anew, as another one: for what changes how they are stored.
+//! Offline table rebuild: copies all rows into a table with a new definition.
 //!
-//! Small optimistic transactions copy them in the order of their keys. Nobody writes to the old table meanwhile, and nobody knows the new one.
+//! Rows are copied in key order by small optimistic transactions. Writes to the old table are blocked
+//! meanwhile, and the new table is not visible yet.
 
 pub(crate) mod online;
 
@@ -28,7 +29,7 @@ use super::job::progress::Progress;
 /// Rows per transaction.
 const BATCH_ROWS: usize = 1024;
 
-/// What was copied.
+/// The result of a table copy.
 pub struct Copied {
     pub rows: u64,
     /// The next AUTO_INCREMENT value, 0 without such a column.
@@ -36,6 +37,10 @@ pub struct Copied {
 }
 
 /// Copies all rows.
+///
+/// # Errors
+///
+/// Fails if a row violates the new definition, a transaction fails, or the job is cancelled.
 pub async fn rows(mut copy: Copier, ctx: &StatementContext, progress: &Progress) -> Result<Copied> {
     for id in copy.old.ids_beside(&copy.new) {
         let mut range = row::row_range(id);
@@ -50,7 +55,7 @@ pub async fn rows(mut copy: Copier, ctx: &StatementContext, progress: &Progress)
     Ok(Copied { rows: copy.row as u64, next_auto_id })
 }
 
-/// Virtual columns whose values nobody looks at, as no index has them: what does not fit is bent, without a word.
+/// Unindexed virtual columns, whose values are not validated. Invalid values are adjusted silently.
 #[derive(Clone)]
 struct Unjudged {
     offsets: Vec<usize>,
@@ -58,7 +63,7 @@ struct Unjudged {
 }
 
 impl Unjudged {
-    /// MySQL computes them all where it copies rows itself.
+    /// With ALGORITHM=COPY, MySQL validates all virtual columns, so the set is empty.
     fn of(new: &TableInfo, way: Way, eval: &EvalContext) -> Unjudged {
         let is_one = |(offset, column): &(usize, &ColumnInfo)| {
             way < Way::Copy
@@ -71,26 +76,30 @@ impl Unjudged {
     }
 }
 
-/// How rows of one table become rows of another.
+/// Converts rows from the old table definition to the new one.
 #[derive(Clone)]
 pub struct Copier {
     pub old: Arc<TableInfo>,
     pub new: Arc<TableInfo>,
-    /// Of new columns, what each row computes.
+    /// Default expressions of the added columns, evaluated per row.
     defaults: Vec<(usize, Expr)>,
     rules: Arc<RowRules>,
     unjudged: Unjudged,
     pub eval: Arc<EvalContext>,
-    /// The number of the last row, as messages count them.
+    /// Number of the last converted row, for error messages.
     row: usize,
-    /// Of the rows so far.
+    /// Largest AUTO_INCREMENT value so far.
     pub last_auto_id: u64,
-    /// Some row had no number and was given one.
+    /// Whether an AUTO_INCREMENT value was generated for any row.
     pub has_numbered: bool,
 }
 
 impl Copier {
-    /// From one definition to another. `way`: how MySQL goes about it.
+    /// Creates a copier from `old` to `new`. `algorithm` is the one that MySQL would use.
+    ///
+    /// # Errors
+    ///
+    /// Fails if an expression of the new table cannot be bound.
     pub fn new(
         old: &Arc<TableInfo>,
         new: &Arc<TableInfo>,
@@ -116,20 +125,24 @@ impl Copier {
         })
     }
 
-    /// Whether a row has the same new form each time.
+    /// Returns whether converting a row always gives the same result.
     pub fn is_repeatable(&self) -> bool {
         let mut exprs = self.defaults.iter().chain(&self.rules.generated).map(|(_, expr)| expr);
         exprs.all(|expr| expr.volatility() < Volatility::Volatile)
     }
 
-    /// The same, with warnings of its own.
+    /// Returns a clone with a separate warning list.
     #[must_use]
     pub fn aside(&self) -> Copier {
         let eval = EvalContext { on_bad_value: self.eval.on_bad_value, ..self.eval.for_folding() };
         Copier { eval: Arc::new(eval), ..self.clone() }
     }
 
-    /// Fails for the first row that cannot be copied.
+    /// Converts all rows in the snapshot without writing them.
+    ///
+    /// # Errors
+    ///
+    /// Returns the error of the first row that cannot be converted, or a storage error.
     pub async fn judge(&self, at: &Snapshot, ctx: &StatementContext) -> Result<()> {
         let mut copy = self.clone();
         for id in self.old.ids_beside(&self.new) {
@@ -142,7 +155,11 @@ impl Copier {
         Ok(())
     }
 
-    /// A stored row in its new form, and the key it has then. A hidden key stays.
+    /// Converts a stored row and returns it with its new handle. A hidden row ID is preserved.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the row cannot be decoded or violates the new definition.
     pub fn row(&mut self, key: &Bytes, value: &Bytes) -> Result<(Row, Handle)> {
         let old = row::handle_of_row_key(&self.old, key)?;
         let stored = row::decode_row(&self.eval, &self.old, &old, value)?;
@@ -155,7 +172,8 @@ impl Copier {
         Ok((row, handle))
     }
 
-    /// Copies the first rows of a range; gives where the next batch begins.
+    /// Copies the first batch of rows in `range`. Returns the start key of the next batch, or `None` at the
+    /// end.
     async fn batch(&mut self, range: &KeyRange, client: &Client) -> Result<Option<Bytes>> {
         let txn = client.begin(TxnOptions::default()).await?;
         let options = ScanOptions { limit: Some(BATCH_ROWS), ..ScanOptions::default() };
@@ -178,7 +196,11 @@ impl Copier {
         Ok(Some(next))
     }
 
-    /// Writes what belongs to new rows, unless something is there already that must not be twice.
+    /// Writes the pairs of new rows and enforces unique keys.
+    ///
+    /// # Errors
+    ///
+    /// Returns `DupEntry` if a unique key already exists, or a storage error.
     pub async fn put(&self, entries: Vec<Written>, txn: &Transaction) -> Result<()> {
         let distinct = entries.iter().filter(|entry| entry.unique.is_some()).map(|entry| entry.key.clone());
         let mut taken: HashMap<Bytes, Bytes> = txn.batch_get(distinct.collect()).await?;
@@ -193,7 +215,11 @@ impl Copier {
         Ok(())
     }
 
-    /// The partition that a new row belongs to, or the table.
+    /// Returns the physical table of a converted row.
+    ///
+    /// # Errors
+    ///
+    /// Returns `NoPartitionForValue` if no partition matches.
     pub fn table_of(&self, row: &Row) -> Result<&TableInfo> {
         match &self.rules.router {
             Some(router) => router.table_of(&self.eval, &self.new, row),
@@ -201,7 +227,11 @@ impl Copier {
         }
     }
 
-    /// What is stored of a row: itself, and an entry per index.
+    /// Appends the pairs of a row: the row itself and its index entries.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no partition matches or a key cannot be encoded.
     pub fn write(&self, row: Row, handle: &Handle, written: &mut Vec<Written>) -> Result<()> {
         let row = Arc::new(row);
         let table = self.table_of(&row)?;
@@ -221,7 +251,7 @@ impl Copier {
         Ok(())
     }
 
-    /// A row as the new table has it.
+    /// Converts a row to the new definition.
     fn converted(&mut self, stored: &[Datum]) -> Result<Row> {
         self.row += 1;
         let mut row = Vec::with_capacity(self.new.columns.len());
@@ -270,7 +300,7 @@ impl Copier {
         }
     }
 
-    /// Rows without a number get the next one.
+    /// Tracks the AUTO_INCREMENT value of a row, generating the next one if it is NULL or 0.
     fn numbered(&mut self, value: Datum, column: &ColumnInfo) -> Result<Datum> {
         let number = match value {
             Datum::Int(number) => u64::try_from(number).unwrap_or(1),
@@ -288,7 +318,8 @@ impl Copier {
     }
 }
 
-/// A key and its value, and which index of which row forbids others to have it.
+/// A key-value pair of the new table. For a unique key, `unique` holds the index position and the row, for
+/// the duplicate entry error.
 pub struct Written {
     pub key: Bytes,
     pub value: Bytes,

@@ -1,14 +1,18 @@
-//! Stores the rows of a table anew while others read and write it.
+//! Online table rebuild: copies a table to a new definition while it is being read and written.
 //!
-//! The rows are read at one timestamp S and go to the new table as table files; its indexes are filled from them. Then what was written to the
-//! old table since S is found by the keys' versions, and the rows made of them are replaced, round after round, each up to a later
-//! timestamp. The last round is for the time when nobody writes any more, and is short: the stores find its rows in their journals.
+//! 1. The rows are read at one timestamp S and ingested into the new table as SST files. Its indexes are
+//!    backfilled from them.
+//! 2. Catch-up rounds find the rows changed since S by their MVCC versions and replace their copies. Each
+//!    round advances to a later timestamp.
+//! 3. The last round runs with writes blocked. It is short because the stores find the changed rows in their
+//!    change journals.
 //!
-//! All of that is at timestamps that are written down before anything is stored, and repeating a piece or a round changes nothing: so
-//! another server can go on with it. What is not committed at S is written only by who has the job ([`Claim::hold`]).
+//! Each timestamp is checkpointed before anything is written at it, and repeating a range or a round is
+//! idempotent, so another server can resume the job. Writes that are not committed at S are fenced by the job
+//! ownership check.
 //!
-//! That works where a row's new form depends on the row alone. What needs the order of the rows (messages that count them, numbers that are
-//! given to them) is left to [`crate::ddl::rebuild`].
+//! This requires that a row's new form depends only on that row. Conversions that depend on row order (row
+//! numbers in messages, generated AUTO_INCREMENT values) fall back to the offline `rebuild`.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -34,18 +38,21 @@ use crate::ddl::job::progress::Progress;
 
 /// Changed rows per transaction.
 const BATCH_ROWS: usize = 512;
-/// After a round over fewer changed rows the rest can be done while writers wait.
+/// A round with fewer changed rows is small enough for the remainder to be applied with writes blocked.
 const ROWS_FEW: usize = 2000;
-/// If it took no longer than this. Otherwise the stores have looked at all rows, as they had no journals of the changes.
+/// Maximum duration of such a round. A slower round means that the stores had no change journals and scanned
+/// all rows.
 const ROUND_SHORT: Duration = Duration::from_millis(300);
-/// After so many such rounds they have them: one begins them, the next one starts before that.
+/// Number of slow rounds after which the journals are in effect: one round starts them, and the next still
+/// reads from before their start.
 const ROUNDS_UNJOURNALED: usize = 2;
-/// Rounds before writers have to wait, however much they write.
+/// Maximum number of catch-up rounds before writes are blocked, regardless of the write rate.
 const ROUNDS_MAX: usize = 12;
 
-/// A copy that has what the old table had at a timestamp.
+/// An online rebuild: a copy that is consistent with the old table as of a timestamp.
 ///
-/// How far it is stands in the job's progress as well ([`Anchor`](rutile_catalog::model::job::Anchor)): another server goes on at the same timestamps.
+/// Its state is also checkpointed in the job's progress, so that another server resumes at the same
+/// timestamps.
 pub struct Follower {
     copy: Copier,
     claim: Claim,
@@ -54,7 +61,7 @@ pub struct Follower {
     last_auto_id: u64,
 }
 
-/// Whether each row can be stored anew on its own, under a key that follows from it.
+/// Returns whether each row can be converted independently, with a handle derived from the row.
 fn is_each_for_itself(copy: &Copier) -> bool {
     let (old, new) = (&copy.old, &copy.new);
     let has_handles = new.handle != HandleKind::Hidden || old.handle == HandleKind::Hidden;
@@ -62,14 +69,14 @@ fn is_each_for_itself(copy: &Copier) -> bool {
     has_handles && (new.auto_column().is_none() || numbers(old) == numbers(new)) && copy.is_repeatable()
 }
 
-/// Whether rows have the same primary key as before.
+/// Returns whether rows keep their handles.
 fn keeps_keys(copy: &Copier) -> bool {
     let (old, new) = (&copy.old, &copy.new);
     let key = |table: &TableInfo, offset: usize| {
         let column = &table.columns[offset];
         (column.id, column.ty.unsigned)
     };
-    // Tables that were exchanged for partitions brought rows with the same hidden keys.
+    // EXCHANGE PARTITION may have introduced rows with duplicate hidden row IDs.
     if old.partitioning.is_some() && old.handle == HandleKind::Hidden {
         return false;
     }
@@ -80,12 +87,12 @@ fn keeps_keys(copy: &Copier) -> bool {
     }
 }
 
-/// What all keys of a table begin with, in bytes.
+/// Returns the length of the prefix shared by all row keys of a table.
 fn common_len(new: &TableInfo) -> usize {
     row::row_prefix(new.id).len() - if new.partitioning.is_some() { size_of::<i64>() + 2 } else { 0 }
 }
 
-/// What tells whether an anchor is one of this copy.
+/// Returns the first new physical ID, which identifies the checkpoint of this rebuild.
 pub fn first_id(old: &TableInfo, new: &TableInfo) -> TableId {
     new.ids_beside(old).first().copied().unwrap_or(new.id)
 }
@@ -94,7 +101,7 @@ fn changes_since(ts: Timestamp) -> ScanOptions {
     ScanOptions { changed_since: Some(ts), follows_changes: true, ..ScanOptions::default() }
 }
 
-/// Has each region of the old table note what is written from now on, by asking it of one key.
+/// Starts a change journal in each region of the old table by sending it a one-key scan.
 async fn begin_journals(copy: &Copier, client: &Client) -> Result<()> {
     let now = client.snapshot(client.timestamp().await?);
     for id in copy.old.ids_beside(&copy.new) {
@@ -106,7 +113,13 @@ async fn begin_journals(copy: &Copier, client: &Client) -> Result<()> {
 }
 
 impl Follower {
-    /// Copies a table, and what is written to it meanwhile but for little. `None`: that has to be done row after row.
+    /// Copies the table and catches up until few changes remain. Returns `None` if the table must be rebuilt
+    /// offline.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a row violates the new definition, the job is cancelled or loses ownership, or a storage
+    /// request fails.
     pub async fn begin(
         copy: Copier,
         claim: Claim,
@@ -127,7 +140,7 @@ impl Follower {
         let mut follower = Follower { copy: copy.aside(), claim, at, rows, last_auto_id };
         if let Some(bringing) = anchor.bringing {
             follower.at = client.snapshot(ts);
-            // All was there but for what was written since.
+            // The initial copy was complete. Redo the interrupted catch-up round.
             follower.bring(Timestamp(bringing), true, ctx).await?;
         } else {
             match follower.fill(ctx, progress).await {
@@ -135,14 +148,14 @@ impl Follower {
                 Ok(false) => return Ok(None),
                 Err(error) => {
                     ctx.check_cancelled()?;
-                    // Said again as of the first row that it is true of.
+                    // Revalidate in key order, to report the error for the first offending row.
                     follower.copy.judge(&follower.at, ctx).await?;
                     return Err(error);
                 }
             }
             follower.fill_indexes(ctx, progress).await?;
         }
-        // What follows does not rest for others: they write meanwhile, and wait in the end.
+        // Catch-up runs at normal priority, because it races with writers and finally blocks them.
         follower.at = client.snapshot(follower.at.ts());
         let mut long_rounds = 0;
         for _ in 0..ROUNDS_MAX {
@@ -171,7 +184,7 @@ impl Follower {
         Ok(())
     }
 
-    /// The rows as they were at the beginning; false if one cannot be copied by itself.
+    /// Copies the rows of the initial snapshot. Returns `false` if a row cannot be converted independently.
     async fn fill(&mut self, ctx: &StatementContext, progress: &Progress) -> Result<bool> {
         let ids = self.copy.old.ids_beside(&self.copy.new);
         let (is_one, mut is_whole) = (ids.len() == 1, false);
@@ -192,13 +205,14 @@ impl Follower {
             return Ok(true);
         }
         if let [id] = self.copy.old.ids_beside(&self.copy.new)[..] {
-            // In one piece they meet.
+            // Copy again as one range, so that the duplicate keys collide and are reported.
             self.fill_piece(&row::row_range(id), ctx, progress).await?;
         }
         Ok(false)
     }
 
-    /// Rows of different pieces that have a key in common are one in the copy.
+    /// Checks the row count of the copy. Rows from different ranges that have the same key overwrite each
+    /// other.
     async fn are_all_there(&self, ctx: &StatementContext) -> Result<bool> {
         let mut there = 0;
         for id in self.copy.new.ids_beside(&self.copy.old) {
@@ -252,7 +266,8 @@ impl Follower {
         }
     }
 
-    /// Two rows have this key. Hidden keys are given anew where rows are copied one after the other.
+    /// Handles two rows with the same key. Duplicate hidden row IDs fall back to the offline rebuild, which
+    /// reassigns them.
     fn meets(&self, pair: &KvPair) -> Result<bool> {
         let new = &self.copy.new;
         if new.handle == HandleKind::Hidden {
@@ -262,10 +277,14 @@ impl Follower {
         let row = row::decode_row(&self.copy.eval, new, &handle, &pair.value)?;
         let clustered = new.indexes.iter().find(|index| new.is_clustered(index));
         Err(clustered
-            .map_or(Error::internal("two rows under one id"), |index| index::duplicate(new, index, &row)))
+            .map_or(Error::internal("two rows have the same handle"), |index| index::duplicate(new, index, &row)))
     }
 
-    /// Brings what was written since the round before; answers how many rows that were.
+    /// Applies the changes since the previous round and returns the number of changed rows.
+    ///
+    /// # Errors
+    ///
+    /// Returns `SchemaChanged` if job ownership was lost. Also fails if a row violates the new definition.
     pub async fn catch_up(&mut self, ctx: &StatementContext, progress: &Progress) -> Result<usize> {
         let now = ctx.client.timestamp().await?;
         let (at, rows, last_auto_id) = (self.at.ts().0, self.rows, self.last_auto_id);
@@ -273,17 +292,19 @@ impl Follower {
             (anchor.at, anchor.bringing) = (at, Some(now.0));
             (anchor.rows, anchor.last_auto_id) = (rows, last_auto_id);
         });
-        // Known to the next server before anything is there in part.
+        // Save the checkpoint before any partial write, so that the next job owner knows about the round.
         if !self.claim.note(progress, 0.0).await? {
             return Err(Error::SchemaChanged);
         }
         self.bring(now, false, ctx).await
     }
 
-    /// The rows that were written up to `to` take the place of what the copy has of them. `again`: some may have done so before.
+    /// Replaces the copies of the rows that changed up to `to`. `is_retry` means that some may already have
+    /// been replaced.
     async fn bring(&mut self, to: Timestamp, again: bool, ctx: &StatementContext) -> Result<usize> {
         let to = ctx.client.snapshot(to);
-        // What goes makes room before anything comes: a value may have moved from row to row.
+        // Delete all old versions before inserting new ones, because a unique value may have moved between
+        // rows.
         let mut count = 0;
         for comes in [false, true] {
             for id in self.copy.old.ids_beside(&self.copy.new) {
@@ -335,7 +356,7 @@ impl Follower {
         Ok(())
     }
 
-    /// What the new table has of these rows of the old one.
+    /// Returns the new table's pairs for these rows of the old table, as of the snapshot.
     async fn stored(&self, keys: &[Bytes], at: &Snapshot) -> Result<Made> {
         let found = at.batch_get(keys.to_vec()).await?;
         let mut copy = self.copy.clone();
@@ -346,13 +367,17 @@ impl Follower {
             made.rows += 1;
         }
         if copy.has_numbered {
-            return Err(Error::internal("a row without a number came to a table that is being copied"));
+            return Err(Error::internal("a row without an AUTO_INCREMENT value was written during an online rebuild"));
         }
         made.last_auto_id = copy.last_auto_id;
         Ok(made)
     }
 
-    /// The copy is complete: nobody has written since [`Follower::catch_up`].
+    /// Completes the rebuild. There must have been no writes since the last [`Self::catch_up`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if the row ID counter cannot be carried over.
     pub async fn finish(self, client: &Client) -> Result<Copied> {
         let Copier { old, new, .. } = &self.copy;
         if new.handle == HandleKind::Hidden {
@@ -365,7 +390,7 @@ impl Follower {
     }
 }
 
-/// What is written of some rows.
+/// The encoded pairs of a batch of rows.
 #[derive(Default)]
 struct Made {
     written: Vec<Written>,
@@ -373,12 +398,13 @@ struct Made {
     last_auto_id: u64,
 }
 
-/// Rows of one page in their new form.
+/// One scanned page of rows, converted and sorted.
 struct Page {
     chunk: Chunk,
     rows: u64,
     last_auto_id: u64,
-    /// None of them asks for its place among the others.
+    /// Whether the conversion was independent of row order: no warnings and no generated AUTO_INCREMENT
+    /// values.
     is_plain: bool,
 }
 

@@ -1,6 +1,9 @@
-//! Plans that do not get worse. When a table was analyzed anew, a SELECT may get another plan, and nobody knows whether it is a better one.
-//! So the statement runs as it did under the statistics by which its plan has proven itself, and then the new plan runs beside, for nobody,
-//! and no longer than the old one took. Only if it is done by then does it take the old one's place.
+//! Plan baselines, which prevent plan regressions after ANALYZE.
+//!
+//! New statistics may give a SELECT a different plan that is not necessarily better. The statement therefore
+//! keeps running with the plan from its baseline statistics. The new plan then runs in the background, with
+//! its rows discarded, for at most as long as the old plan took. It replaces the accepted plan only if it
+//! finishes in that time.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,12 +28,12 @@ use rutile_planner::context::{Output, Rows, StatementContext, StatementTxn};
 use rutile_planner::plan::explain::{Line, describe};
 use rutile_planner::plan::{Plan, PlanBody};
 
-/// So often the new statistics must lead to the same plans before the old ones are forgotten.
+/// Number of times the new statistics must yield the same plan before they replace the baseline statistics.
 const AGREEMENTS: u32 = 10;
-/// What is done sooner need not be compared.
+/// Minimum time given to a verification run. Faster plans need no comparison.
 const TRIAL_MIN: Duration = Duration::from_millis(2);
 
-/// A plan that is to show that it is faster.
+/// A new plan that is waiting to be verified against the accepted one.
 pub(crate) struct Trial {
     plan: Arc<Plan>,
     proof: Watched,
@@ -38,7 +41,7 @@ pub(crate) struct Trial {
 }
 
 impl Session {
-    /// A new plan for a statement, by the statistics that have proven to serve it.
+    /// Plans a statement with the statistics of its baseline.
     pub(crate) fn proven_plan(
         &mut self,
         statement: &Statement,
@@ -70,7 +73,7 @@ impl Session {
             return by(&basis);
         }
         let newest = plan_apart(statement, text, params, ctx)?;
-        // EXPLAIN tells of the plan that would run, and proves nothing.
+        // EXPLAIN shows the plan that would run, but does not affect the baseline.
         if explained.is_some() || !has_choice(&newest) {
             return Ok(newest);
         }
@@ -97,11 +100,12 @@ impl Session {
             Verdict::Open(count) => known.verdict = Verdict::Open(count + 1),
             Verdict::Newest | Verdict::Kept | Verdict::Trying => {}
         }
-        // The next execution asks again.
+        // Not cacheable, so that the next execution checks the baseline again.
         Ok(Plan { cacheable: false, ..earlier })
     }
 
-    /// A statement ran by its old plan: now the new one does, no longer than that took.
+    /// Runs the new plan in the background after the statement ran with the accepted plan. The run is limited
+    /// to the time that the statement took.
     pub(crate) fn try_beside(&mut self, trial: Trial, execution: &Execution) {
         let Trial { plan, proof, request } = trial;
         if execution.error != 0 {
@@ -111,7 +115,7 @@ impl Session {
         let txn = StatementTxn::autocommit(self.client.clone(), TxnMode::Optimistic, true);
         let mut ctx = self.context(txn, &request, false, CancellationToken::new());
         if let Some(eval) = Arc::get_mut(&mut ctx.eval) {
-            // Nothing of it is seen by the session.
+            // The run has no effects that the session can see.
             (eval.warnings, eval.killed, eval.stage) = (Arc::default(), Arc::default(), Arc::default());
         }
         let used = self.instance.catalog.begin_transaction(self.connection.id);
@@ -126,7 +130,7 @@ impl Session {
             ctx.cancel.cancel();
             let mut proof = proof.lock();
             if proof.verdict != Verdict::Trying {
-                // There are newer statistics by now.
+                // Newer statistics have arrived in the meantime.
                 return;
             }
             if matches!(ran, Ok(Ok(()))) {
@@ -140,7 +144,7 @@ impl Session {
     }
 }
 
-/// Runs a query to its last row.
+/// Runs a query to completion and discards its rows.
 async fn run(plan: &Plan, ctx: &Arc<StatementContext>) -> Result<()> {
     let Output::Rows { rows, .. } = rutile_executor::execute(plan, ctx).await? else { return Ok(()) };
     if let Rows::Stream(mut rows) = rows {
@@ -151,7 +155,8 @@ async fn run(plan: &Plan, ctx: &Arc<StatementContext>) -> Result<()> {
     Ok(())
 }
 
-/// Whether statistics have a say in a plan: a query that only reads, with indexes or joins to choose.
+/// Returns whether statistics can affect the plan: it is a read-only query with a choice of indexes or join
+/// orders.
 fn has_choice(plan: &Plan) -> bool {
     let is_stored = |table: &Arc<TableInfo>| table.kind == TableKind::Base && !table.id.is_temporary();
     matches!(plan.body, PlanBody::Query(_))
@@ -161,14 +166,14 @@ fn has_choice(plan: &Plan) -> bool {
         && (plan.tables().nth(1).is_some() || plan.tables().any(|table| !table.indexes.is_empty()))
 }
 
-/// Whether running a query once more might be noticed: locks, pauses, variables.
+/// Returns whether running the query again could have side effects: locks, sleeps or variables.
 fn has_effects(text: &[u8]) -> bool {
     let calls: [&[u8]; 5] = [b"sleep", b"benchmark", b"_lock", b"last_insert_id", b"@"];
     let is_in = |word: &&[u8]| text.windows(word.len()).any(|found| found.eq_ignore_ascii_case(word));
     calls.iter().any(is_in)
 }
 
-/// What a plan does, without what is estimated.
+/// Returns the plan's operator tree as text, without estimates.
 fn shape(plan: &Plan) -> String {
     fn write(line: &Line, text: &mut String) {
         text.extend([line.name, " ", &line.object, " ", &line.info, "("]);

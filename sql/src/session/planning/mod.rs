@@ -1,4 +1,4 @@
-//! Where the session meets the rooms below it: planning, and what a failed commit means.
+//! The session's entry points into the binder and optimizer, and the translation of commit errors.
 
 pub(crate) mod baseline;
 pub mod non_prepared;
@@ -15,7 +15,12 @@ use rutile_planner::binder::BindContext;
 use rutile_planner::context::StatementContext;
 use rutile_planner::plan::Plan;
 
-/// Binds and optimizes a statement, with the hints that are bound to its text.
+/// Binds and optimizes a statement, applying the hints of a matching SQL binding.
+///
+/// # Errors
+///
+/// Fails if the statement cannot be bound or optimized, for example because it names an unknown table or
+/// column.
 pub fn plan(statement: &Statement, params: usize, ctx: &StatementContext) -> Result<Plan> {
     let param_types = binder::param_types(&ctx.eval);
     let names = BindContext { statement: ctx, param_types: &param_types };
@@ -25,7 +30,7 @@ pub fn plan(statement: &Statement, params: usize, ctx: &StatementContext) -> Res
     Ok(plan)
 }
 
-/// The statement with the hints of its binding, if it has one.
+/// Returns the statement rewritten with the hints of its SQL binding, if it has one.
 fn hinted(statement: &Statement, ctx: &StatementContext) -> Option<Statement> {
     let own = ctx.environment.bindings();
     let scopes = [&own, ctx.schema.bindings()];
@@ -52,7 +57,11 @@ fn hinted(statement: &Statement, ctx: &StatementContext) -> Option<Statement> {
     })
 }
 
-/// Whether everything is there that a view reads.
+/// Checks that every object that the view references exists.
+///
+/// # Errors
+///
+/// Fails if the view's query can no longer be bound.
 pub fn check_view(db: &str, view: &Arc<TableInfo>, ctx: &StatementContext) -> Result<()> {
     binder::view_columns(db, view, BindContext { statement: ctx, param_types: &[] }).map(drop)
 }

@@ -1,8 +1,10 @@
-//! Plans of texts: a statement that comes as text again and again, with other literals each time, is parsed and planned once.
+//! Non-prepared plan cache. A statement that is sent repeatedly as text with different literals is parsed and
+//! planned once.
 //!
-//! The text's values become parameters ([`rutile_parser::text::normalize`]), and what is left of it is a key of the server's cache. When a
-//! key comes for the second time, the statement is planned with parameters; such a plan is kept only if no value could lead to a
-//! better one: points and ranges of the rows' own keys. Everything else is planned for its values, each time.
+//! The literals are replaced with parameters (`parser::normalize`), and the remaining text is the key of a
+//! server-wide cache. The second time a key is seen, the statement is planned with parameters. The plan is
+//! cached only if no parameter value could lead to a better one, which holds for point gets and handle
+//! ranges. All other statements are planned with their literals every time.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -26,7 +28,7 @@ use rutile_parser::text::normalize::Parameters;
 use rutile_planner::context::StatementTxn;
 use rutile_planner::plan::{InsertSource, PhysicalNode, PhysicalPlan, Plan, PlanBody};
 
-/// A text that need not be parsed.
+/// A cache hit: the entry and the literals extracted from the text. The text need not be parsed.
 pub struct TextHit {
     plan: Arc<TextPlan>,
     pub params: Vec<Datum>,
@@ -40,29 +42,29 @@ impl TextHit {
         }
     }
 
-    /// Its statement.
+    /// Returns the parameterized statement.
     pub fn statement(&self) -> Option<Arc<Statement>> {
         self.ready().map(|ready| Arc::clone(&ready.statement))
     }
 
-    /// Its plan.
+    /// Returns the cached plan.
     pub fn cached(&self) -> Option<&CachedPlan> {
         self.ready().map(|ready| &ready.cached)
     }
 
-    /// Where its executions are added up.
+    /// Returns the statement summary that accumulates the executions.
     pub fn summary(&self) -> Option<&Arc<Summary>> {
         self.ready().map(|ready| &ready.summary)
     }
 
-    /// The same for the statement's execution.
+    /// Converts the hit into the request that executes the statement.
     pub fn into_request(self, text: Bytes) -> Request {
         Request { text, params: self.params, planned: Some(self.plan), ..Request::default() }
     }
 }
 
 impl Session {
-    /// What is known of a text, if that is enough to run it.
+    /// Looks up SQL text in the non-prepared plan cache. Returns a hit if it can run without being parsed.
     pub fn text_plan(&mut self, text: &[u8]) -> Option<TextHit> {
         let settings = self.settings();
         let readable = settings.client_charset.is_utf8();
@@ -70,7 +72,7 @@ impl Session {
             return None;
         }
         let found = normalize::parameters(text, settings.parse)?;
-        // Others could have tables of the names that only this session knows, and have not its bindings.
+        // The cache is shared, but temporary tables and session bindings are private to this session.
         if !self.temporary.is_empty() || !self.state.bindings.read().all.is_empty() {
             return None;
         }
@@ -111,7 +113,8 @@ impl Session {
         is_ready.then_some(TextHit { plan, params: found.values })
     }
 
-    /// The text and what else tells plans of it apart.
+    /// Builds the cache key from the normalized text, the parameter types and the session state that affects
+    /// the plan.
     fn text_key(&self, found: &Parameters) -> Vec<u8> {
         let settings = self.settings();
         let mut key = found.text.clone();
@@ -134,7 +137,8 @@ impl Session {
         key
     }
 
-    /// Parses and plans a text with parameters; `None` if its values should decide.
+    /// Parses and plans the parameterized text. Returns `None` if the plan cannot be cached, for example
+    /// because it depends on the literals.
     fn plan_text(&mut self, found: &Parameters) -> Option<ReadyPlan> {
         let parsed = parse_one(&found.text, self.settings().parse).ok()?;
         let with_plan = matches!(
@@ -160,7 +164,7 @@ impl Session {
         Some(ReadyPlan { statement: Arc::new(parsed.statement), cached, summary })
     }
 
-    /// The plan of a text that was not parsed, if it still holds.
+    /// Returns the request's plan from the non-prepared plan cache, if it is still valid.
     pub(crate) fn planned(
         &self,
         request: &Request,
@@ -169,18 +173,19 @@ impl Session {
         let TextPlan::Ready(ready) = request.planned.as_deref()? else { return None };
         let holds =
             ready.cached.key.holds(ctx, self.open.is_some()) && ready.cached.plan.accepts(&ctx.eval.params);
-        // Another account made it: whoever may not run it is told why by the binder.
+        // Another account may have built the plan. If this one lacks privileges, replan so that the binder
+        // reports the error.
         let holds = holds && self.check_plan(&ready.cached.plan).is_ok();
         holds.then(|| Arc::clone(&ready.cached.plan))
     }
 
-    /// A plan was found that was made before: `@@last_plan_from_cache` of the next statement.
+    /// Records a plan cache hit, which the next statement sees in `@@last_plan_from_cache`.
     pub(crate) fn note_cached_plan(&self) {
         self.state.plan_from_cache.store(true, Ordering::Relaxed);
     }
 }
 
-/// Whether no other values of the parameters could ask for another plan.
+/// Returns whether the plan is the best one for all parameter values.
 fn is_sure(plan: &Plan) -> bool {
     plan.subqueries.is_empty()
         && match &plan.body {
@@ -192,7 +197,8 @@ fn is_sure(plan: &Plan) -> bool {
         }
 }
 
-/// Whether all rows come from points or a range of the rows' own keys, and conditions mean the same for parameters as for literals.
+/// Returns whether all rows come from point gets or a handle range, and the predicates behave the same with
+/// parameters as with literals.
 fn is_keyed(plan: &PhysicalPlan) -> bool {
     match &plan.node {
         PhysicalNode::PointGet(get) => get.filter.iter().all(compares_alike),
@@ -209,8 +215,8 @@ fn is_keyed(plan: &PhysicalPlan) -> bool {
     }
 }
 
-/// Whether every parameter stands beside values of its own kind. A literal beside another kind of value is brought to that kind, or
-/// refused (`day = 'x'`), when the plan is made.
+/// Returns whether every parameter is used only with values of its own type family. A literal of another
+/// family is converted or rejected at planning time (`day = 'x'`), which a parameter would skip.
 fn compares_alike(predicate: &Expr) -> bool {
     let mut alike = true;
     predicate.visit(&mut |expr| {

@@ -19,7 +19,7 @@ use rutile_planner::plan::schema::{OutputColumn, Schema};
 const NOTE_CHARS_MAX: usize = 500;
 
 impl Session {
-    /// Runs one of these statements.
+    /// Runs an ADMIN statement.
     pub(crate) async fn administer(
         &mut self,
         admin: &Admin,
@@ -58,7 +58,7 @@ impl Session {
         }
     }
 
-    /// BACKUP, RESTORE.
+    /// Runs BACKUP or RESTORE.
     pub(crate) async fn backup(
         &mut self,
         statement: &Backup,
@@ -79,7 +79,7 @@ impl Session {
         Ok(self.answer(show::tasks::done(&done, begun.elapsed())?, Arc::clone(ctx)))
     }
 
-    /// Fails if an index says something else than the rows.
+    /// Checks that the indexes are consistent with the rows. Fails with error 8223 otherwise.
     async fn check_sound(
         &self,
         name: &ObjectName,

@@ -1,5 +1,5 @@
-//! ANALYZE TABLE: statistics of tables, and the histograms that people see. The answer is a result set of messages, also for
-//! what went wrong, as in MySQL.
+//! ANALYZE TABLE: collects table statistics and maintains user-visible histograms. As in MySQL, the result is
+//! a set of message rows, which also report failures.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use rutile_parser::ast::{Analyze, HistogramClause, ObjectName};
 use rutile_planner::context::{Output, Rows, StatementContext};
 use rutile_planner::plan::schema::{OutputColumn, Schema};
 
-/// Messages about one table.
+/// Result rows of a maintenance statement for one table.
 pub(crate) struct Messages {
     pub rows: Vec<Vec<Datum>>,
     pub table: String,
@@ -27,7 +27,7 @@ impl Messages {
         self.rows.push(vec![s(&self.table), s(self.op), s(kind), s(text.into())]);
     }
 
-    /// The name is that of a view.
+    /// Reports that the name refers to a view instead of a base table.
     pub fn refuse_view(&mut self) {
         self.push("Error", format!("'{}' is not BASE TABLE", self.table));
         self.push("status", "Operation failed");
@@ -164,7 +164,7 @@ fn is_unique_alone(table: &TableInfo, offset: usize) -> bool {
         .any(|index| index.unique && index.columns.len() == 1 && index.columns[0].offset == offset)
 }
 
-/// The messages as a result set.
+/// Builds the result set from the message rows.
 pub(crate) fn output(rows: &[Vec<Datum>]) -> Result<Output> {
     let text = |length| FieldType::varchar(length, Collation::DEFAULT);
     let columns = [("Table", text(128)), ("Op", text(10)), ("Msg_type", text(10)), ("Msg_text", text(512))];

@@ -1,5 +1,5 @@
-//! CREATE, DROP and SET BINDING. Global bindings are a part of the schema, so every server has them, and no plan outlives a change of them;
-//! a session's own ones go before them.
+//! CREATE, DROP and SET BINDING. Global bindings are part of the schema, so they reach every server and
+//! changing them invalidates cached plans. Session bindings take precedence over global ones.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! CREATE TABLE … SELECT: a table is made, filled by an INSERT of its session, and shown to all.
+//! CREATE TABLE … SELECT: creates a hidden table, fills it with an INSERT in this session, and then makes it
+//! public.
 
 use std::sync::Arc;
 
@@ -10,7 +11,7 @@ use rutile_error::{Error, Result};
 use rutile_parser::ast::{CreateTable, Insert, InsertSource, Priority, Statement};
 
 impl Session {
-    /// Runs the statement; what fails leaves no table.
+    /// Runs the statement. No table is left behind on failure.
     pub(crate) async fn create_table_select(
         &mut self,
         create: &CreateTable,
@@ -18,7 +19,7 @@ impl Session {
         cancel: CancellationToken,
     ) -> Result<QueryResult> {
         let Some(select) = &create.select else {
-            return Err(Error::internal("no query behind CREATE TABLE"));
+            return Err(Error::internal("CREATE TABLE has no SELECT clause"));
         };
         let statement = Statement::CreateTable(Box::new(create.clone()));
         self.check_statement(&statement)?;

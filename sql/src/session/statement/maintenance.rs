@@ -1,7 +1,8 @@
-//! CHECK, CHECKSUM, OPTIMIZE and REPAIR TABLE. As with ANALYZE TABLE the answer is a result set, also for what went wrong.
+//! CHECK, CHECKSUM, OPTIMIZE and REPAIR TABLE. As with ANALYZE TABLE, the result is a set of message rows,
+//! which also report failures.
 //!
-//! CHECK TABLE reads a table by its rows and then by each index; all must show the same values. There is nothing to repair or to
-//! optimize that the stores do not see to themselves, but OPTIMIZE brings the statistics up to date.
+//! CHECK TABLE scans the rows and then each index, and verifies that they hold the same values. The stores
+//! repair and compact data on their own, so REPAIR does nothing and OPTIMIZE only refreshes the statistics.
 
 use std::sync::Arc;
 
@@ -22,7 +23,7 @@ use rutile_planner::context::{Output, Rows, StatementContext};
 use rutile_planner::plan::schema::{OutputColumn, Schema};
 
 impl Session {
-    /// Runs one of these statements.
+    /// Runs a table maintenance statement.
     pub(crate) async fn maintain(
         &mut self,
         verb: MaintenanceVerb,
@@ -67,7 +68,8 @@ impl Session {
         Ok(self.answer(output(&rows)?, Arc::clone(ctx)))
     }
 
-    /// `ALTER TABLE … ANALYZE | CHECK | OPTIMIZE | REPAIR PARTITION`: what is done to the partitions is done to the table.
+    /// Runs `ALTER TABLE … ANALYZE | CHECK | OPTIMIZE | REPAIR PARTITION`. The operation applies to the whole
+    /// table.
     pub(crate) async fn maintain_partitions(
         &mut self,
         alter: &AlterTable,
@@ -104,7 +106,7 @@ impl Session {
         Ok(self.answer(output(&messages.rows)?, Arc::clone(ctx)))
     }
 
-    /// A number per table that depends on its rows and not on their order.
+    /// Runs CHECKSUM TABLE. The checksum depends on the rows but not on their order.
     async fn checksums(&mut self, tables: &[ObjectName], ctx: &Arc<StatementContext>) -> Result<QueryResult> {
         let mut rows = Vec::with_capacity(tables.len());
         for name in tables {
@@ -145,7 +147,7 @@ fn database_of(name: &ObjectName, ctx: &StatementContext) -> Result<String> {
     }
 }
 
-/// Looks whether all indexes say what the rows say.
+/// Checks that all indexes are consistent with the rows, and reports the result in `messages`.
 async fn check(
     db: &str,
     table: &TableInfo,
@@ -163,9 +165,9 @@ async fn check(
     Ok(())
 }
 
-/// Compares what each index, or this one, says with what the rows say, as of one moment; gives the names of those that say something
-/// else, and what. The stores compute both. Indexes that queries cannot be made to read as a whole are left out: those with entries for
-/// elements of arrays.
+/// Compares every index, or just `only`, with the table's rows in one snapshot. Returns the name of each
+/// inconsistent index with a description of the mismatch. The stores compute both sides. Multi-valued indexes
+/// are skipped, because a query cannot be forced to scan them in full.
 pub(crate) async fn check_indexes(
     db: &str,
     table: &TableInfo,
@@ -183,7 +185,7 @@ pub(crate) async fn check_indexes(
     let key = table.primary().into_iter().flat_map(|primary| &primary.columns);
     let key: Vec<usize> = key.filter(|part| part.prefix.is_none()).map(|part| part.offset).collect();
     for index in table.indexes.iter().filter(is_read) {
-        // Which row an entry is of.
+        // Include the primary key columns, which identify the row of each entry.
         let mut columns: Vec<usize> = index.columns.iter().map(|column| column.offset).collect();
         columns.extend(key.iter().filter(|offset| !index.columns.iter().any(|part| part.offset == **offset)));
         let by_rows = read_by(db, table, &columns, "USE INDEX ()", ctx).await?;
@@ -200,7 +202,7 @@ pub(crate) async fn check_indexes(
     Ok(faults)
 }
 
-/// The number of rows, and the sum of what some of their columns are.
+/// Returns the row count and a checksum of `columns`, read with the index hint `hint`.
 async fn read_by(
     db: &str,
     table: &TableInfo,
@@ -222,17 +224,17 @@ async fn read_by(
     let parsed = parse_one(text.as_bytes(), ParseOptions::default())?;
     let plan = planning::plan(&parsed.statement, 0, ctx)?;
     let Output::Rows { schema, rows } = rutile_executor::execute(&plan, ctx).await? else {
-        return Err(Error::internal("a query without rows"));
+        return Err(Error::internal("query returned no result set"));
     };
     let (batches, _held) = rows.collect(&ctx.memory).await?;
     let batch: &RecordBatch = batches
         .iter()
         .find(|batch| batch.num_rows() > 0)
-        .ok_or_else(|| Error::internal("an aggregate without a row"))?;
+        .ok_or_else(|| Error::internal("aggregate returned no row"))?;
     Ok([0, 1].map(|place| datum_at(batch.column(place), &schema.columns[place].ty, 0)))
 }
 
-/// A name as it is written in a statement.
+/// Quotes an identifier with backticks.
 fn quoted(name: &str) -> String {
     format!("`{}`", name.replace('`', "``"))
 }

@@ -20,7 +20,7 @@ use rutile_parser::grammar::warnings;
 use rutile_planner::binder::{BindContext, bind_constant};
 use rutile_planner::context::{Isolation, Output, StatementContext};
 
-/// What SET NAMES sets.
+/// Sets the variables that SET NAMES changes.
 pub(crate) fn set_names(variables: &mut SessionVariables, collation: Collation) {
     let charset = collation.charset().name();
     variables.set([
@@ -31,7 +31,7 @@ pub(crate) fn set_names(variables: &mut SessionVariables, collation: Collation) 
     ]);
 }
 
-/// One assignment, ready to be made.
+/// A validated assignment that is ready to be applied.
 enum Change {
     User(String, Datum, FieldType),
     Session(Vec<(&'static str, Value)>),
@@ -51,7 +51,8 @@ impl Session {
                 SetItem::System { scope, name, value } => {
                     lookup(name)?;
                     let value = match value {
-                        // `SET sql_mode = ansi`, `SET character_set_results = binary`: a bare word is its own text.
+                        // A bare word is taken as a string, as in `SET sql_mode = ansi` or `SET
+                        // character_set_results = binary`.
                         Some(Expr::Column(word)) if word.table.is_none() => {
                             Some(Datum::from(word.name.as_str()))
                         }
@@ -87,7 +88,7 @@ impl Session {
             }
         }
         self.state.variables.write().set(values);
-        // Turning autocommit on ends the transaction that its absence held open.
+        // Enabling autocommit commits the open transaction.
         if !before.autocommit && self.settings().autocommit {
             self.commit_open().await?;
         }
@@ -128,7 +129,7 @@ impl Session {
         }
     }
 
-    /// Warns of values and variables that go out of use.
+    /// Warns about deprecated values and variables.
     fn note_assignment(&self, variable: &'static Variable, value: &Datum) {
         let warn = |code, message: String| self.warnings.push(Level::Warning, code, message);
         let word = value.as_str().unwrap_or_default().to_ascii_lowercase();
@@ -210,7 +211,7 @@ impl Session {
         ]))
     }
 
-    /// `SET [GLOBAL | SESSION] TRANSACTION …`
+    /// Runs `SET [GLOBAL | SESSION] TRANSACTION …`.
     pub(crate) fn set_transaction(&mut self, statement: &SetTransaction) -> Result<()> {
         let mut values = Vec::new();
         if let Some(isolation) = statement.isolation {
@@ -238,7 +239,7 @@ impl Session {
         Ok(())
     }
 
-    /// The value of an expression, which may look into tables with a subquery.
+    /// Evaluates an expression that may contain subqueries.
     async fn value(&self, expr: &Expr, ctx: &Arc<StatementContext>) -> Result<(Datum, FieldType)> {
         let mut asks = |part: &Expr| {
             matches!(
@@ -255,7 +256,7 @@ impl Session {
         let plan = crate::session::planning::plan(&ast::Statement::Query(Box::new(query)), 0, ctx)?;
         self.check_plan(&plan)?;
         let Output::Rows { schema, rows } = rutile_executor::execute(&plan, ctx).await? else {
-            return Err(Error::internal("a query without rows"));
+            return Err(Error::internal("query returned no result set"));
         };
         let ty = schema.columns[0].ty.clone();
         let (batches, _held) = rows.collect(&ctx.memory).await?;
@@ -264,7 +265,7 @@ impl Session {
         Ok((datum, ty))
     }
 
-    /// The value of an expression that sees no table.
+    /// Evaluates an expression that references no table.
     pub(crate) fn constant(&self, expr: &Expr, ctx: &StatementContext) -> Result<(Datum, FieldType)> {
         if let Expr::Literal(literal) = expr
             && let Some(simple) = simple_literal(literal, ctx.eval.connection_collation)
@@ -276,7 +277,8 @@ impl Session {
     }
 }
 
-/// Literals that need no binder; what clients send when they connect is nearly always one.
+/// Evaluates simple literals without the binder. Most SET statements that clients send on connect use only
+/// these.
 fn simple_literal(literal: &Literal, collation: Collation) -> Option<(Datum, FieldType)> {
     match literal {
         Literal::Null => Some((Datum::Null, FieldType::null())),
@@ -293,7 +295,7 @@ fn simple_literal(literal: &Literal, collation: Collation) -> Option<(Datum, Fie
     }
 }
 
-/// Old names of variables that are one with a new one.
+/// Maps a legacy variable alias to its current name.
 fn canonical(name: &'static str) -> &'static str {
     match name {
         "tx_isolation" => "transaction_isolation",
@@ -302,7 +304,7 @@ fn canonical(name: &'static str) -> &'static str {
     }
 }
 
-/// A variable with those that change together with it.
+/// Returns the assignment together with those of the variables that change with it.
 fn with_dependents(name: &'static str, value: Value) -> Vec<(&'static str, Value)> {
     let collation_of = |value: &Value| Charset::from_name(value.as_str()).map(Charset::default_collation);
     let charset_of = |value: &Value| Collation::from_name(value.as_str()).map(Collation::charset);
@@ -354,7 +356,7 @@ fn names_change(charset: Option<&str>, collate: Option<&str>) -> Result<Change> 
     ]))
 }
 
-/// What a level means here. Nobody reads what is not committed.
+/// Maps a SQL isolation level to the implemented one. READ UNCOMMITTED behaves as READ COMMITTED.
 pub(crate) fn isolation_of(isolation: ast::Isolation) -> Isolation {
     match isolation {
         ast::Isolation::ReadUncommitted | ast::Isolation::ReadCommitted => Isolation::ReadCommitted,
@@ -363,7 +365,7 @@ pub(crate) fn isolation_of(isolation: ast::Isolation) -> Isolation {
     }
 }
 
-/// Those that a hint may set.
+/// MySQL variables that `SET_VAR` may set.
 const HINTABLE: &[&str] = &[
     "auto_increment_increment",
     "auto_increment_offset",
@@ -414,7 +416,8 @@ const HINTABLE: &[&str] = &[
 ];
 
 impl Session {
-    /// Sets them until [`Session::forget_hinted`]. What cannot be set is a warning.
+    /// Applies the hints until `restore_hinted_variables` is called. A variable that cannot be set raises a
+    /// warning.
     pub(crate) fn take_hinted(&mut self, set_vars: &[SetVar]) {
         let mut values = Vec::with_capacity(set_vars.len());
         for SetVar { name, value } in set_vars {
@@ -426,7 +429,7 @@ impl Session {
                     continue;
                 }
             };
-            // Our own may be set so, too.
+            // Rutile's own variables can be set too.
             if !HINTABLE.contains(&variable.name) && !variable.name.starts_with("rutile_") {
                 let warning = Error::NotHintUpdatableVariable { name: variable.name.to_owned() };
                 self.warnings.push(Level::Warning, warning.code(), warning.to_string());
@@ -451,7 +454,7 @@ impl Session {
         }
     }
 
-    /// The statement has ended.
+    /// Restores the variables that hints overrode, at the end of the statement.
     pub(crate) fn forget_hinted(&mut self) {
         if let Some(before) = self.before_hints.take() {
             *self.state.variables.write() = *before;

@@ -1,4 +1,4 @@
-//! LOCK TABLES and FLUSH TABLES WITH READ LOCK: what the session may do while it holds them.
+//! LOCK TABLES and FLUSH TABLES WITH READ LOCK, and the restrictions on a session that holds these locks.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ pub struct LockedTables {
 enum Which {
     /// FLUSH TABLES WITH READ LOCK.
     All,
-    /// By database and name, in lower case.
+    /// LOCK TABLES. Database and table names are lowercase.
     Named(Vec<Named>),
 }
 
@@ -30,7 +30,7 @@ struct Named {
 }
 
 impl LockedTables {
-    /// Whether a statement may change a table, or read it.
+    /// Checks that the locks allow reading the table, or writing it if `changes` is set.
     fn check(&self, database: &str, table: &str, changes: bool) -> Result<()> {
         let Which::Named(tables) = &self.which else {
             return if changes { Err(conflicting_lock()) } else { Ok(()) };
@@ -52,12 +52,12 @@ fn conflicting_lock() -> Error {
 }
 
 impl Session {
-    /// Who the session is to the tables it has locked.
+    /// Returns the id under which the session holds its table locks.
     pub(crate) fn lock_holder(&self) -> Option<LockHolder> {
         self.locked.as_ref().map(|locked| locked.holder)
     }
 
-    /// `LOCK TABLES …`, in place of what was locked before.
+    /// Runs `LOCK TABLES …`, releasing any tables that were locked before.
     pub(crate) async fn lock_tables(
         &mut self,
         tables: &[(ObjectName, Option<Ident>, TableLock)],
@@ -80,7 +80,7 @@ impl Session {
         Ok(())
     }
 
-    /// `FLUSH TABLES [names] WITH READ LOCK`; there is nothing else to flush.
+    /// Runs FLUSH. Only PRIVILEGES, LOGS, SLOW LOGS and `TABLES [names] WITH READ LOCK` have an effect.
     pub(crate) async fn flush(&mut self, statement: &Statement, ctx: &Arc<StatementContext>) -> Result<()> {
         let Statement::Flush { what, .. } = statement else { return Ok(()) };
         if what.contains(&FlushWhat::Privileges) {
@@ -104,7 +104,7 @@ impl Session {
         Ok(())
     }
 
-    /// `UNLOCK TABLES`, and whatever does the same.
+    /// Releases all table locks, for `UNLOCK TABLES` and statements that unlock implicitly.
     pub(crate) async fn unlock_tables(&mut self) -> Result<()> {
         match self.locked.take() {
             Some(locked) => table_locks::unlock(locked.holder, &self.instance.catalog).await,
@@ -112,7 +112,7 @@ impl Session {
         }
     }
 
-    /// Tables were dropped: with the last locked one LOCK TABLES ends.
+    /// Removes dropped tables from the locked set. Dropping the last one ends LOCK TABLES mode.
     pub(crate) async fn forget_locked_tables(&mut self, dropped: &[ObjectName]) -> Result<()> {
         let Some(LockedTables { which: Which::Named(tables), .. }) = &mut self.locked else { return Ok(()) };
         let current = self.database.as_deref().unwrap_or_default().to_lowercase();
@@ -124,7 +124,7 @@ impl Session {
         if tables.is_empty() { self.unlock_tables().await } else { Ok(()) }
     }
 
-    /// Tables that are locked have other names now.
+    /// Updates the names of locked tables after a rename.
     pub(crate) fn rename_locked_tables(&mut self, statement: &Statement) {
         let Some(LockedTables { which: Which::Named(tables), .. }) = &mut self.locked else { return };
         let pairs: Vec<(&ObjectName, &ObjectName)> = match statement {
@@ -150,17 +150,17 @@ impl Session {
         }
     }
 
-    /// Whether LOCK TABLES is in force.
+    /// Returns whether the session is in LOCK TABLES mode.
     pub(crate) fn has_named_tables_locked(&self) -> bool {
         matches!(self.locked, Some(LockedTables { which: Which::Named(_), .. }))
     }
 
-    /// A transaction begins: that ends LOCK TABLES.
+    /// Ends LOCK TABLES mode, as starting a transaction does.
     pub(crate) async fn unlock_named_tables(&mut self) -> Result<()> {
         if self.has_named_tables_locked() { self.unlock_tables().await } else { Ok(()) }
     }
 
-    /// Whether the locks allow what a plan does.
+    /// Checks that the table locks allow the plan's reads and writes.
     pub(crate) fn check_locks(&self, plan: &Plan) -> Result<()> {
         let Some(locked) = &self.locked else { return Ok(()) };
         let shared = |table: &TableInfo| table.kind == TableKind::Base && !table.id.is_temporary();
@@ -170,7 +170,7 @@ impl Session {
         Ok(())
     }
 
-    /// Whether the locks allow rows to be loaded into a table.
+    /// Checks that the table locks allow loading rows into a table.
     pub(crate) fn check_lock(&self, database: &str, table: &TableInfo) -> Result<()> {
         match &self.locked {
             Some(locked) if !table.id.is_temporary() => locked.check(database, &table.name, true),
@@ -178,7 +178,7 @@ impl Session {
         }
     }
 
-    /// Whether the locks allow a change of the schema.
+    /// Checks that the table locks allow a DDL statement.
     pub(crate) fn check_locks_for_change(&self, statement: &Statement, ctx: &StatementContext) -> Result<()> {
         let Some(locked) = &self.locked else { return Ok(()) };
         let names: Vec<&ObjectName> = match statement {
@@ -188,7 +188,7 @@ impl Session {
             Statement::DropTable(drop) => drop.names.iter().collect(),
             Statement::AlterTable(alter) => vec![&alter.table],
             Statement::TruncateTable(name) => vec![name],
-            // What an earlier pair has named is locked under its old name.
+            // A name introduced by an earlier pair is locked under its old name.
             Statement::RenameTable(pairs) => {
                 let is_new = |at: usize, name: &ObjectName| pairs[..at].iter().any(|(_, to)| to == name);
                 let old = pairs.iter().enumerate().filter(|(at, (from, _))| !is_new(*at, from));
@@ -211,7 +211,7 @@ impl Session {
     }
 }
 
-/// Who locks a view locks what is behind it.
+/// Adds the underlying tables of each locked view.
 fn add_tables_of_views(named: &mut Vec<Named>, schema: &InfoSchema) {
     let mut next = 0;
     while let Some(Named { database, table, writable }) = named.get(next) {
@@ -236,7 +236,7 @@ fn find_named(named: &[Named], schema: &InfoSchema) -> Result<Vec<Wanted>> {
         let info = schema.table(database, table);
         let info = info.ok_or_else(|| Error::NoSuchTable { db: database.clone(), table: table.clone() })?;
         if info.kind == TableKind::System && !writable {
-            // Nobody changes it.
+            // System tables are never written, so a read lock is unnecessary.
             continue;
         }
         if info.kind == TableKind::System {

@@ -1,4 +1,5 @@
-//! The session's open transaction: BEGIN, COMMIT, ROLLBACK, savepoints, and what each statement sees of it.
+//! The session's open transaction: BEGIN, COMMIT, ROLLBACK, savepoints, and the view that each statement gets
+//! of it.
 
 pub(crate) mod stale_read;
 pub mod tracking;
@@ -21,39 +22,40 @@ use rutile_error::{Error, Result};
 use rutile_executor::writer::duplicate_of_key;
 use rutile_planner::context::{Isolation, StatementTxn};
 
-/// A transaction that outlives its statements.
+/// A transaction that spans several statements.
 pub struct OpenTransaction {
-    /// Filled when the first statement needs it (its timestamp is asked for later still).
+    /// KV transaction, created when the first statement needs it. Its start timestamp is fetched later still.
     cell: Arc<OnceCell<Transaction>>,
     options: TxnOptions,
     isolation: Isolation,
     read_only: bool,
-    /// BEGIN was said; else autocommit is off.
+    /// True if the transaction was started with BEGIN, false if it was opened because autocommit is off.
     begun: bool,
-    /// What it sees of the schema, from its first statement on.
+    /// The transaction's view of the schema, set by its first statement.
     schema: Option<TransactionSchema>,
-    /// The newest schema before it had a timestamp, if it did not have one from the first statement on.
+    /// Latest schema seen before the transaction got its start timestamp, if that happened after its first
+    /// statement.
     readable: Mutex<Option<Arc<InfoSchema>>>,
-    /// How often the schema may have changed without this server when that began.
+    /// Number of times this server's schema lease had lapsed when the first statement started.
     lapses: u64,
-    /// It sees the schema as it was.
+    /// Historical schema of an `AS OF` transaction.
     past: Option<Arc<InfoSchema>>,
-    /// What its statements did to tables.
+    /// Row count changes per table, for statistics.
     changes: Vec<Change>,
-    /// The memory of its writes.
+    /// Memory reservation for the buffered writes.
     held: Option<Reservation>,
-    /// By name in lower case, oldest first.
+    /// Savepoints with lowercase names, oldest first.
     savepoints: Vec<(String, Savepoint)>,
-    /// What its statements did, for those who track it.
+    /// Reads and writes so far, for session state tracking.
     pub doings: Doings,
-    /// Temporary tables were created or dropped in it.
+    /// Flags for whether temporary tables were created and dropped, in that order.
     pub changed_temporary: (bool, bool),
-    /// The statements that begin such a transaction, if somebody tracks them.
+    /// Statements that start an equivalent transaction, if the client tracks them.
     characteristics: String,
 }
 
 impl OpenTransaction {
-    /// A transaction that asks for nothing yet.
+    /// Creates a transaction without contacting the cluster.
     pub fn new(optimistic: bool, isolation: Isolation, read_only: bool, begun: bool) -> OpenTransaction {
         let mode = if optimistic { TxnMode::Optimistic } else { TxnMode::Pessimistic };
         OpenTransaction {
@@ -80,24 +82,26 @@ impl OpenTransaction {
         }
     }
 
-    /// See [`OpenTransaction::characteristics`].
+    /// Sets the text returned by [`OpenTransaction::characteristics`].
     pub fn describe(&mut self, characteristics: String) {
         self.characteristics = characteristics;
     }
 
-    /// The statements that begin such a transaction, as far as it was described.
+    /// Returns the statements that start an equivalent transaction, or an empty string if they are not
+    /// tracked.
     pub fn characteristics(&self) -> &str {
         &self.characteristics
     }
 
-    /// The same, with reads of these peers.
+    /// Sets the replicas that the transaction reads from.
     #[must_use]
     pub fn read_from(mut self, from: ReadFrom) -> OpenTransaction {
         self.options.read_from = from;
         self
     }
 
-    /// A READ ONLY transaction that sees data and schema as they were at a timestamp, from any replica that has them.
+    /// Creates a READ ONLY transaction that sees the data and schema as of `ts`, using stale reads from any
+    /// replica.
     pub fn as_of(ts: Timestamp, schema: Arc<InfoSchema>) -> OpenTransaction {
         let mut open = OpenTransaction::new(true, Isolation::RepeatableRead, true, true);
         open.options.start_ts = Some(ts);
@@ -105,7 +109,7 @@ impl OpenTransaction {
         open.read_from(ReadFrom::Stale)
     }
 
-    /// Its first statement begins.
+    /// Pins the schema when the transaction's first statement starts.
     pub fn pin(&mut self, catalog: &Catalog, connection: u64) {
         if self.schema.is_none() {
             self.lapses = catalog.lease().lapses;
@@ -113,7 +117,12 @@ impl OpenTransaction {
         }
     }
 
-    /// Refuses tables whose rows were stored, or stored anew, after the moment that it reads: it would find none.
+    /// Rejects tables that were created or rebuilt after the transaction's snapshot, in which they would
+    /// appear empty.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `TableDefinitionChanged` for such a table.
     pub fn check_readable<'a>(
         &self,
         mut tables: impl Iterator<Item = &'a Arc<TableInfo>>,
@@ -136,24 +145,24 @@ impl OpenTransaction {
         }
     }
 
-    /// Whether changes of tables wait for it.
+    /// Returns whether the transaction holds metadata locks.
     pub fn has_tables(&self) -> bool {
         self.schema.as_ref().is_some_and(TransactionSchema::has_tables)
     }
 
-    /// Whether a change of a table waits for it now.
+    /// Returns whether a schema change is waiting for the transaction.
     pub fn is_waited_for(&self, current: &InfoSchema) -> bool {
         self.schema.as_ref().is_some_and(|schema| schema.is_waited_for(current))
     }
 
-    /// What decides whether it may commit, if it has written anything.
+    /// Returns the schema check that must pass at commit, or `None` if nothing was written.
     pub fn gate(&self, catalog: &Arc<Catalog>) -> Option<Arc<SchemaGate>> {
         let is_dirty = self.begun_transaction().is_some_and(Transaction::is_dirty);
         let tables = self.schema.as_ref().map(TransactionSchema::tables);
         tables.filter(|_| is_dirty).map(|tables| SchemaGate::new(catalog, self.lapses, Some(tables)))
     }
 
-    /// What its next statement sees when this is the newest schema.
+    /// Returns the schema for the next statement, given the latest schema.
     pub fn schema(&self, current: Arc<InfoSchema>) -> Arc<InfoSchema> {
         match (&self.past, &self.schema) {
             (Some(past), _) => Arc::clone(past),
@@ -162,7 +171,7 @@ impl OpenTransaction {
         }
     }
 
-    /// Tables that it uses stay as they are until it ends.
+    /// Takes metadata locks on the tables until the transaction ends.
     pub fn touch<'a>(&self, tables: impl IntoIterator<Item = &'a Arc<TableInfo>>) {
         if let Some(schema) = &self.schema
             && self.past.is_none()
@@ -171,48 +180,48 @@ impl OpenTransaction {
         }
     }
 
-    /// Whether the client is told that it is in a transaction.
+    /// Returns whether the in-transaction status flag is reported to the client.
     pub fn is_visible(&self) -> bool {
         self.begun || self.cell.get().is_some()
     }
 
-    /// Whether BEGIN was said, rather than autocommit being off.
+    /// Returns whether the transaction was started with BEGIN rather than by autocommit being off.
     pub fn is_begun(&self) -> bool {
         self.begun
     }
 
-    /// What its statements read.
+    /// Returns the isolation level.
     pub fn isolation(&self) -> Isolation {
         self.isolation
     }
 
-    /// Whether it locks what it reads.
+    /// Returns whether plain reads take locks.
     pub fn locks_reads(&self) -> bool {
         self.isolation == Isolation::Serializable && !self.read_only
     }
 
-    /// Whether it is READ ONLY.
+    /// Returns whether the transaction is READ ONLY.
     pub fn is_read_only(&self) -> bool {
         self.read_only
     }
 
-    /// Whether writes lock their keys at once.
+    /// Returns whether writes lock their keys immediately.
     pub fn is_pessimistic(&self) -> bool {
         self.options.mode == TxnMode::Pessimistic
     }
 
-    /// What the next chained transaction inherits.
+    /// Returns the transaction that AND CHAIN starts, with the same characteristics.
     pub fn chained(&self) -> OpenTransaction {
         let optimistic = self.options.mode == TxnMode::Optimistic;
         let next = OpenTransaction::new(optimistic, self.isolation, self.read_only, true);
         match self.options.read_from {
-            // The next one is of now.
+            // The chained transaction reads current data.
             ReadFrom::Stale => next,
             from => next.read_from(from),
         }
     }
 
-    /// What the next statement runs in.
+    /// Returns the transaction handle for the next statement.
     pub fn statement(&self, client: &Client, writes: bool) -> StatementTxn {
         let (cell, options) = (Arc::clone(&self.cell), self.options.clone());
         StatementTxn::within(client.clone(), cell, options, self.isolation, self.read_only, writes)
@@ -222,37 +231,49 @@ impl OpenTransaction {
         self.cell.get_or_try_init(|| async { Ok(client.begin(self.options.clone()).await?) }).await
     }
 
-    /// WITH CONSISTENT SNAPSHOT: reads are of this moment.
+    /// Fetches the start timestamp immediately, for WITH CONSISTENT SNAPSHOT.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a timestamp cannot be obtained from PD.
     pub async fn take_snapshot(&self, client: &Client) -> Result<()> {
         self.transaction(client).await?.start_ts().await?;
         Ok(())
     }
 
-    /// A statement that may write begins: the point it goes back to when it fails.
+    /// Starts a statement that may write. Returns the savepoint to roll back to if it fails.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the KV transaction cannot be started.
     pub async fn begin_statement(&self, client: &Client) -> Result<Savepoint> {
         Ok(self.transaction(client).await?.begin_statement())
     }
 
-    /// A statement failed: undoes its writes. Its locks stay.
+    /// Rolls back the writes of a failed statement. Its locks are kept.
     pub fn undo_statement(&self, savepoint: Savepoint) {
         if let Some(txn) = self.cell.get() {
             txn.rollback_to(savepoint);
         }
     }
 
-    /// The same before it is tried again.
+    /// Rolls back the writes of a statement that is about to be retried. Its locks are kept.
     pub fn try_again(&self, savepoint: Savepoint) {
         if let Some(txn) = self.cell.get() {
             txn.try_again(savepoint);
         }
     }
 
-    /// The begun transaction.
+    /// Returns the KV transaction, if it has been started.
     pub fn begun_transaction(&self) -> Option<&Transaction> {
         self.cell.get()
     }
 
-    /// `SAVEPOINT name`: replaces an older one of the same name.
+    /// Runs `SAVEPOINT name`, replacing an older savepoint with the same name.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the KV transaction cannot be started.
     pub async fn add_savepoint(&mut self, client: &Client, name: &str) -> Result<()> {
         let savepoint = self.transaction(client).await?.savepoint();
         let name = name.to_lowercase();
@@ -267,7 +288,11 @@ impl OpenTransaction {
         found.ok_or_else(|| no_savepoint(name))
     }
 
-    /// `ROLLBACK TO name`: later savepoints vanish.
+    /// Runs `ROLLBACK TO name`. Later savepoints are removed.
+    ///
+    /// # Errors
+    ///
+    /// Fails with error 1305 if the savepoint does not exist.
     pub fn rollback_to(&mut self, name: &str) -> Result<()> {
         let position = self.position(name)?;
         self.savepoints.truncate(position + 1);
@@ -277,14 +302,18 @@ impl OpenTransaction {
         Ok(())
     }
 
-    /// `RELEASE SAVEPOINT name`: it and later ones vanish, the writes stay.
+    /// Runs `RELEASE SAVEPOINT name`. The savepoint and all later ones are removed, and the writes are kept.
+    ///
+    /// # Errors
+    ///
+    /// Fails with error 1305 if the savepoint does not exist.
     pub fn release_savepoint(&mut self, name: &str) -> Result<()> {
         let position = self.position(name)?;
         self.savepoints.truncate(position);
         Ok(())
     }
 
-    /// A statement of it ran to its end.
+    /// Accumulates the row count changes of a successful statement.
     pub fn note(&mut self, changes: Vec<Change>) {
         for change in changes {
             match self.changes.iter_mut().find(|known| known.table == change.table) {
@@ -297,8 +326,11 @@ impl OpenTransaction {
         }
     }
 
-    /// Charges what is written and not committed yet; fails when the server has no more memory, and the last statement is to be
-    /// undone.
+    /// Charges the uncommitted writes to the server's memory quota.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the quota is exceeded. The caller must then roll back the last statement.
     pub fn charge(&mut self, budget: &Arc<Budget>) -> Result<()> {
         let bytes = self.cell.get().map_or(0, |txn| txn.memory_bytes());
         if bytes == 0 && self.held.is_none() {
@@ -308,12 +340,16 @@ impl OpenTransaction {
         Ok(self.held.get_or_insert_with(all).resize(bytes)?)
     }
 
-    /// What its statements did to tables. Work undone by ROLLBACK TO is counted, too.
+    /// Returns the row count changes per table. Changes undone by ROLLBACK TO are included.
     pub fn changes(&self) -> &[Change] {
         &self.changes
     }
 
-    /// Makes everything durable and visible.
+    /// Commits the transaction.
+    ///
+    /// # Errors
+    ///
+    /// Fails on a write conflict, a duplicate key or a failed schema check, or if the result is undetermined.
     pub async fn commit_all(&self, gate: Option<Arc<SchemaGate>>) -> rutile_client::Result<()> {
         if let Some(txn) = self.cell.get() {
             txn.commit_through(gate.map(|gate| gate as _)).await?;
@@ -321,7 +357,11 @@ impl OpenTransaction {
         Ok(())
     }
 
-    /// Takes everything back.
+    /// Rolls back the transaction without consuming it.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the KV transaction cannot be rolled back.
     pub async fn undo(&self) -> Result<()> {
         if let Some(txn) = self.cell.get() {
             txn.rollback().await?;
@@ -329,18 +369,23 @@ impl OpenTransaction {
         Ok(())
     }
 
-    /// Gives everything up.
+    /// Rolls back the transaction.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the KV transaction cannot be rolled back.
     pub async fn rollback(self) -> Result<()> {
         self.undo().await
     }
 }
 
-/// Error 1305 for a savepoint.
+/// Returns error 1305 for an unknown savepoint.
 pub fn no_savepoint(name: &str) -> Error {
     Error::DoesNotExist { kind: "SAVEPOINT", name: name.to_owned() }
 }
 
-/// What a failed commit says to the client. A key that turned out to exist is named by the row that was to have it.
+/// Converts a commit error to a SQL error. An `AlreadyExists` key becomes a duplicate-entry error that shows
+/// the row's values.
 pub async fn commit_error(
     error: rutile_client::Error,
     schema: &InfoSchema,

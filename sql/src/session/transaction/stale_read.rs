@@ -1,4 +1,4 @@
-//! Reads of the past: which timestamp a point in time is.
+//! Stale reads: converts an `AS OF TIMESTAMP` expression to a read timestamp.
 
 use rutile_client::Timestamp;
 use rutile_expr::types::Datum;
@@ -8,15 +8,15 @@ use rutile_error::{Error, Result};
 use rutile_parser::ast::{Expr, Function};
 use rutile_planner::context::StatementContext;
 
-/// TiDB's number for what cannot be a time to read at.
+/// Returns error 8135, which TiDB uses for an invalid `AS OF` timestamp.
 fn refused(why: impl std::fmt::Display) -> Error {
     Error::InvalidAsOfTimestamp { reason: why.to_string() }
 }
 
 impl Session {
-    /// Of a date and time in the session's time zone.
+    /// Converts a datetime in the session's time zone to a timestamp.
     pub(crate) fn timestamp_of(&self, expr: &Expr, ctx: &StatementContext) -> Result<Timestamp> {
-        // The function knows time zones and what text is a time.
+        // UNIX_TIMESTAMP handles time zones and parses datetime strings.
         let seconds = Function::call("UNIX_TIMESTAMP", vec![expr.clone()]);
         let (datum, _) = self.constant(&seconds, ctx)?;
         let millis = match &datum {
@@ -32,8 +32,8 @@ impl Session {
         Ok(Timestamp::compose(millis, 0))
     }
 
-    /// What `AS OF TIMESTAMP` names: a date and time in the session's time zone. Refused when it lies in the future, or so far back
-    /// that versions of then may be gone.
+    /// Returns the read timestamp for `AS OF TIMESTAMP`, given a datetime in the session's time zone. Fails
+    /// if it is in the future or before the GC safe point.
     pub(crate) async fn past_timestamp(&self, expr: &Expr, ctx: &StatementContext) -> Result<Timestamp> {
         let ts = self.timestamp_of(expr, ctx)?;
         let client = &self.client;
@@ -42,7 +42,7 @@ impl Session {
         }
         let safe_point = client.pd().gc_safe_point().await?;
         if ts < safe_point {
-            return Err(refused("the versions of then have been removed (gc_life_time_seconds)"));
+            return Err(refused("it is older than the GC safe point (see gc_life_time_seconds)"));
         }
         Ok(ts)
     }

@@ -1,4 +1,5 @@
-//! What the client is told of its session beside a statement's answer: transaction, and whether anything else changed.
+//! Session state tracking: reports the transaction state and other session changes to the client in OK
+//! packets.
 
 use super::OpenTransaction;
 use crate::session::{Session, StateChange};
@@ -7,26 +8,27 @@ use rutile_parser::ast::Begin;
 use rutile_planner::context::Isolation;
 use rutile_planner::plan::{Plan, TableAction};
 
-/// What a transaction has done so far.
+/// The kinds of work that a transaction has done so far.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Doings {
     pub read: bool,
     pub wrote: bool,
-    /// Rows were sent.
+    /// A result set was sent.
     pub answered: bool,
 }
 
-/// What the client knows.
+/// The session state that was last reported to the client.
 #[derive(Default)]
 pub struct Tracker {
     state: Option<String>,
     characteristics: String,
-    /// Variables, the database, prepared statements or temporary tables have changed since the last answer.
+    /// Variables, the current database, prepared statements or temporary tables have changed since the last
+    /// response.
     pub changed: bool,
 }
 
 impl Session {
-    /// Adds to an answer what has changed since the last one.
+    /// Queues the state changes since the last response for the next one.
     pub(crate) fn track(&mut self) {
         let settings = self.settings();
         if std::mem::take(&mut self.tracker.changed) && settings.track_state_change {
@@ -53,8 +55,9 @@ impl Session {
         }
     }
 
-    /// Eight letters or `_`: transaction, reads and writes of tables without and with transactions, statements that are not safe to
-    /// replicate, rows sent, locked tables.
+    /// Returns the eight-character transaction state. The positions are: transaction, non-transactional read,
+    /// transactional read, non-transactional write, transactional write, unsafe statement, result set sent,
+    /// locked tables. An unset position is `_`.
     fn transaction_state(&self) -> String {
         let open = self.open.as_ref().filter(|open| open.is_visible());
         let doings = open.map_or_else(Doings::default, |open| open.doings);
@@ -73,7 +76,7 @@ impl Session {
 }
 
 impl Doings {
-    /// A plan has run.
+    /// Records the reads and writes of a plan.
     pub fn add(&mut self, plan: &Plan) {
         for used in &plan.uses {
             match used.action {
@@ -98,14 +101,14 @@ fn set_isolation(isolation: Option<Isolation>) -> String {
     })
 }
 
-/// The statements that SET TRANSACTION has prepared the next transaction with.
+/// Returns the SET TRANSACTION statements that apply to the next transaction.
 fn next_transaction((isolation, read_only): (Option<Isolation>, Option<bool>)) -> String {
     let access = read_only.map(|read_only| if read_only { "READ ONLY" } else { "READ WRITE" });
     let access = access.map_or_else(String::new, |access| format!("SET TRANSACTION {access};"));
     [set_isolation(isolation), access].join(" ").trim().to_owned()
 }
 
-/// The statements that begin the same transaction.
+/// Returns the statements that start a transaction with the same characteristics.
 pub fn characteristics(begin: &Begin, isolation: Option<Isolation>, open: &OpenTransaction) -> String {
     let mut parts = Vec::new();
     if begin.consistent_snapshot {

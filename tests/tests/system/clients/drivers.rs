@@ -1,4 +1,4 @@
-//! The programs people use, unmodified, each against a database of its own.
+//! Unmodified client programs and drivers, each against its own playground.
 
 use std::process::Command;
 
@@ -76,7 +76,7 @@ fn mysql_command_line() -> Result<()> {
     }
     let mut db = Playground::start()?;
     command_line("mysql", &db)?;
-    // Another client can be given, such as MySQL's own.
+    // Optionally test another client, such as MySQL's own.
     if let Ok(program) = std::env::var("MYSQL_CLIENT") {
         command_line(&program, &db)?;
     }

@@ -1,4 +1,5 @@
-//! What mysqldump writes can be read again and means the same, with all that a database may have in it.
+//! Round trips of mysqldump output with every kind of database object, and `rutile import` of dumps and table
+//! files.
 
 use std::fs::File;
 use std::path::Path;
@@ -20,7 +21,7 @@ fn load(db: &Playground, database: &str, file: &Path) -> Result<()> {
     run(client("mysql", db).args(["--default-character-set=utf8mb4", database]).stdin(file)).map(drop)
 }
 
-/// `rutile import`, which notes in `checkpoint` what is in.
+/// Runs `rutile import` with the given checkpoint file.
 fn import(db: &Playground, checkpoint: &Path, args: &[&str]) -> Result<String> {
     let server = format!("127.0.0.1:{}", db.ports.sql);
     run(Command::new(binary()?)
@@ -28,12 +29,12 @@ fn import(db: &Playground, checkpoint: &Path, args: &[&str]) -> Result<String> {
         .args(args))
 }
 
-/// The programs: Debian's, and MySQL's own if it is given.
+/// Returns the mysqldump programs to test: Debian's, and MySQL's own if `MYSQLDUMP` is set.
 fn programs() -> Vec<String> {
     ["mysqldump".to_owned()].into_iter().chain(std::env::var("MYSQLDUMP")).collect()
 }
 
-/// A dump into a file; its bytes need not be text.
+/// Dumps to a file and returns its bytes, which need not be valid UTF-8.
 fn dump(program: &str, db: &Playground, args: &[&str], to: &Path) -> Result<Vec<u8>> {
     let out = File::create(to)?;
     let output = client(program, db).args(["--skip-comments"]).args(args).stdout(out).output()?;
@@ -76,7 +77,7 @@ fn dumps_come_back_as_they_were() -> Result<()> {
     db.stop()
 }
 
-/// Tables come in as a whole; after a mistake the same command goes on behind those that are in.
+/// Tables are imported atomically. After a failure, the same command resumes with the remaining ones.
 #[test]
 fn an_import_goes_on_where_it_ended() -> Result<()> {
     if !have("mysql") {
@@ -116,7 +117,7 @@ fn an_import_goes_on_where_it_ended() -> Result<()> {
     db.stop()
 }
 
-/// Tables of other programs, packed or not: values that do not fit leave the table as it was.
+/// CSV and Parquet files, compressed or not. Invalid values leave the table unchanged.
 #[test]
 fn tables_come_as_text_and_as_columns() -> Result<()> {
     if !have("mysql") || !have("gzip") {
@@ -127,7 +128,7 @@ fn tables_come_as_text_and_as_columns() -> Result<()> {
     let noted = dir.path().join("noted");
     let ask = |statement: &str| run(client("mysql", &db).args(["-N", "-e", statement]));
     let import = |args: &[&str]| import(&db, &noted, args);
-    let refusal = |args: &[&str]| import(args).err().map(|error| format!("{error:#}")).context("it came in");
+    let refusal = |args: &[&str]| import(args).err().map(|error| format!("{error:#}")).context("the import succeeded");
     let goods = clients_dir().join("tables/goods.parquet").to_string_lossy().into_owned();
 
     ask("CREATE DATABASE shop")?;
@@ -159,14 +160,14 @@ fn tables_come_as_text_and_as_columns() -> Result<()> {
     ensure!(ask("SELECT COUNT(*) FROM shop.sale")? == "0\n");
     ask("INSERT INTO shop.sale VALUES (3, 1)")?;
     ensure!(import(&["--append", &csv]).is_err(), "'many' is no number");
-    ensure!(ask("SELECT * FROM shop.sale")? == "3\t1.00\n", "rows of a refused table are there");
+    ensure!(ask("SELECT * FROM shop.sale")? == "3\t1.00\n", "a rejected import left rows behind");
     import(&["--append", "--lenient", &csv])?;
     let rows = ask("SELECT * FROM shop.sale")?;
     ensure!(rows == "1\t2.24\n2\t0.00\n3\t1.00\n", "{rows}");
     db.stop()
 }
 
-/// What pg_dump and SQLite's shell write comes in with its keys, and what MySQL has nothing for is named.
+/// PostgreSQL and SQLite dumps are imported with their keys and constraints.
 #[test]
 fn dumps_of_other_databases_come_in() -> Result<()> {
     if !have("mysql") {
@@ -213,7 +214,8 @@ fn dumps_of_other_databases_come_in() -> Result<()> {
     db.stop()
 }
 
-/// A dump with --all-databases holds the tables of `mysql`, too. Only the session that reads it sees them; FLUSH PRIVILEGES makes accounts of them.
+/// A dump with `--all-databases` includes the `mysql` tables. Only the loading session sees them, and FLUSH
+/// PRIVILEGES turns them into accounts.
 #[test]
 fn accounts_come_with_a_dump_of_all_databases() -> Result<()> {
     if !have("mysql") {
@@ -236,7 +238,7 @@ fn accounts_come_with_a_dump_of_all_databases() -> Result<()> {
     ensure!(who == expected, "{who}");
     let grants = ask(&[], "SHOW GRANTS FOR shop")?;
     ensure!(grants.contains("GRANT SELECT, INSERT ON `shop`.* TO `shop`@`%` WITH GRANT OPTION"), "{grants}");
-    // What is dumped here goes in again.
+    // Rutile's own dump can be loaded again.
     if have("mysqldump") {
         let all = tempfile::NamedTempFile::new()?;
         dump("mysqldump", &db, &["--all-databases"], all.path())?;

@@ -1,4 +1,5 @@
-//! Applications as people write them, each through its framework: they migrate, write, ask, change their tables and migrate back.
+//! Realistic applications built on ORM frameworks. Each migrates, writes, queries, alters its tables and
+//! migrates back.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -8,7 +9,8 @@ use rutile_tests::limiter::{Permit, Weight};
 use rutile_tests::process::Playground;
 use rutile_tests::tools::{build_go, build_java, clients_dir, have, python, run};
 
-/// Runs a program with the server's port as its last argument, against MYSQL_PEER's port instead where that is set.
+/// Runs a program with the server's port as its last argument. Uses the port in `MYSQL_PEER` instead if that
+/// is set.
 fn work(program: impl Into<PathBuf>, args: &[String]) -> Result<()> {
     let mut command = Command::new(program.into());
     command.args(args);

@@ -1,4 +1,4 @@
-//! The MySQL protocol below what client libraries show: raw packets against a running server.
+//! MySQL wire protocol tests that send raw packets to a running server.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -50,7 +50,7 @@ impl Raw {
         answer.extend_from_slice(b"root\0\0caching_sha2_password\0");
         raw.write(1, &answer)?;
         let ok = raw.read()?;
-        ensure!(ok[0] == 0, "log-in answered {ok:?}");
+        ensure!(ok[0] == 0, "login returned {ok:?}");
         Ok(raw)
     }
 
@@ -59,14 +59,14 @@ impl Raw {
         self.read()
     }
 
-    /// The error number of an ERR answer.
+    /// Sends a command and returns the error number of its ERR response.
     fn error_of(&mut self, payload: &[u8]) -> Result<u16> {
         let answer = self.command(payload)?;
         ensure!(answer[0] == 0xff, "no error but {answer:?}");
         Ok(u16::from_le_bytes([answer[1], answer[2]]))
     }
 
-    /// The rows of a one-column text result.
+    /// Returns the rows of a one-column text result.
     fn rows(&mut self, sql: &str) -> Result<Vec<Vec<u8>>> {
         let mut query = vec![3];
         query.extend_from_slice(sql.as_bytes());
@@ -75,7 +75,7 @@ impl Raw {
         self.read_result()
     }
 
-    /// What follows the column count of a one-column result.
+    /// Reads the rest of a one-column result, after the column count.
     fn read_result(&mut self) -> Result<Vec<Vec<u8>>> {
         self.read()?;
         ensure!(self.read()?[0] == 0xfe, "no EOF after the columns");
@@ -98,7 +98,7 @@ fn commands_are_answered_or_refused_by_name() -> Result<()> {
     ensure!(raw.command(&[31])?[0] == 0, "COM_RESET_CONNECTION");
     ensure!(raw.command(&[9])?.starts_with(b"Uptime"), "COM_STATISTICS");
     ensure!(raw.command(&[27, 1, 0])?[0] == 0xfe, "COM_SET_OPTION: several statements off");
-    // COM_BINLOG_DUMP, COM_REGISTER_REPLICA, COM_SLEEP and numbers that are no command.
+    // COM_BINLOG_DUMP, COM_REGISTER_REPLICA, COM_SLEEP and unknown command bytes.
     for command in [18, 21, 0, 30, 200] {
         ensure!(raw.error_of(&[command, 0, 0, 0, 0])? == 1047, "command {command}");
     }
@@ -139,13 +139,13 @@ fn types_bound_once_serve_later_executions() -> Result<()> {
 fn a_client_that_misbehaves_ends_alone() -> Result<()> {
     let playground = Playground::start()?;
     let mut witness = Raw::log_in(&playground)?;
-    // More than anybody may send before log-in.
+    // A packet that exceeds the size limit before login.
     let mut raw = Raw::connect(&playground)?;
     raw.read()?;
     raw.stream.write_all(&[0xff, 0xff, 0xff, 1])?;
     let answer = raw.read()?;
     ensure!(answer[0] == 0xff && u16::from_le_bytes([answer[1], answer[2]]) == 1153, "{answer:?}");
-    // A wrong sequence number, junk instead of a handshake, a packet cut short.
+    // A wrong sequence number, junk instead of a handshake, and a truncated packet.
     let mut raw = Raw::log_in(&playground)?;
     raw.write(9, &[14])?;
     ensure!(u16::from_le_bytes(raw.read()?[1..3].try_into()?) == 1156, "sequence");
@@ -156,7 +156,7 @@ fn a_client_that_misbehaves_ends_alone() -> Result<()> {
     let mut raw = Raw::log_in(&playground)?;
     raw.stream.write_all(&[100, 0, 0, 0, 3, b'S'])?;
     drop(raw);
-    // Two commands in one write, and a client that leaves in the middle of a query.
+    // Two pipelined commands, and a client that disconnects during a query.
     let mut raw = Raw::log_in(&playground)?;
     raw.stream.write_all(b"\x01\0\0\0\x0e\x01\0\0\0\x0e")?;
     ensure!(raw.read()?[0] == 0 && raw.read()?[0] == 0, "pipelined pings");
@@ -203,12 +203,12 @@ async fn passwords_databases_and_killing() -> Result<()> {
         tokio::task::yield_now().await;
     }
     root.query_drop(format!("KILL QUERY {id}")).await?;
-    // SLEEP is special: interrupted, it answers 1.
+    // An interrupted SLEEP returns 1 instead of failing.
     let _ = sleeping.await?;
     Ok(())
 }
 
-/// A command's packet with a few bytes changed, cut off or added behind the first, which says what command it is.
+/// Mutates a command packet by changing, inserting or truncating bytes after the command byte.
 fn garble(rng: &mut StdRng, packet: &[u8]) -> Vec<u8> {
     let mut packet = packet.to_vec();
     for _ in 0..rng.random_range(1..4) {
@@ -226,7 +226,7 @@ fn garble(rng: &mut StdRng, packet: &[u8]) -> Vec<u8> {
     packet
 }
 
-/// Whatever a client sends, it gets an answer or is cut off; the server never stumbles over it.
+/// Whatever a client sends, it gets a response or is disconnected, and the server never panics.
 #[test]
 fn garbled_packets_harm_nobody() -> Result<()> {
     let playground = Playground::start()?;

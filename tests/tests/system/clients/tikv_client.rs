@@ -1,4 +1,4 @@
-//! The public clients of TiKV (Rust, Go, Java), unmodified, against our stores.
+//! TiKV's unmodified Rust, Go and Java clients against Rutile's stores.
 
 use std::process::Command;
 
@@ -105,7 +105,7 @@ fn go_client() -> Result<()> {
     }
     let dir = tempfile::tempdir()?;
     let program = build_go("go/tikv", dir.path())?;
-    // The program waits until the store knows its safe point.
+    // The program waits until the store has polled the GC safe point.
     let mut db = Playground::start_configured("[kv.gc]\npoll-interval = '50ms'\n")?;
     let printed = run(Command::new(&program).arg(format!("127.0.0.1:{}", db.ports.pd)))?;
     ensure!(printed.contains("garbage ok"), "{printed}");

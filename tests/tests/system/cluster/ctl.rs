@@ -1,4 +1,4 @@
-//! `rutile ctl` against a cluster of processes: everything that it can change, once.
+//! Runs each mutating `rutile ctl` command against a multi-process cluster.
 
 use anyhow::{Context, Result, ensure};
 use rutile_tests::cluster::Cluster;
@@ -9,17 +9,17 @@ const SCHEDULERS: [&str; 5] =
 
 fn refused(cluster: &Cluster, args: &[&str]) -> Result<String> {
     match cluster.ctl(args) {
-        Ok(text) => anyhow::bail!("{args:?} was not refused: {text}"),
+        Ok(text) => anyhow::bail!("{args:?} was not rejected: {text}"),
         Err(error) => Ok(error.to_string()),
     }
 }
 
-/// Adds an operator and waits until its history says that it went well.
+/// Adds an operator and waits until it has succeeded.
 fn operate(cluster: &Cluster, args: &[&str]) -> Result<()> {
     let region = args[1];
     let all: Vec<&str> = ["operators", "add"].iter().chain(args).copied().collect();
     // A region that has just changed may be busy for a moment.
-    until(&format!("{args:?} is taken up"), || cluster.ctl(&all).map(|_| true))?;
+    until(&format!("{args:?} is accepted"), || cluster.ctl(&all).map(|_| true))?;
     until(&format!("{args:?} has ended"), || {
         let shown = cluster.ctl(&["operators", "show", region])?;
         ensure!(!shown.contains("timeout") && !shown.contains("cancel"), "{shown}");
@@ -36,7 +36,7 @@ fn operators_schedulers_settings_and_a_store_that_leaves() -> Result<()> {
     let (status, said) = cluster.ctl_unread(&["stores"])?;
     ensure!(status.success() && said.is_empty(), "{status}: {said}");
 
-    // Schedulers: off, so that nobody but us moves anything.
+    // Disable the schedulers, so that only this test moves regions.
     let on = cluster.ctl(&["scheduler", "list"])?;
     ensure!(on.lines().eq(SCHEDULERS), "{on}");
     for name in on.lines() {
@@ -61,11 +61,11 @@ fn operators_schedulers_settings_and_a_store_that_leaves() -> Result<()> {
     a_store_leaves(&mut cluster)
 }
 
-/// Split, leader, peers, merge, scatter.
+/// Tests the split, leader transfer, peer, merge and scatter operators.
 fn operators(cluster: &Cluster) -> Result<()> {
     let whole = cluster.region_of("xkey")?;
     operate(cluster, &["split", &whole.id.to_string(), "xm", "xt"])?;
-    until("there are three pieces", || {
+    until("there are three regions", || {
         let ids = ["xa", "xm", "xt"].map(|key| cluster.region_of(key).map(|region| region.id).ok());
         Ok(ids[0].is_some() && ids[0] != ids[1] && ids[1] != ids[2])
     })?;
@@ -86,12 +86,12 @@ fn operators(cluster: &Cluster) -> Result<()> {
 
     let target = cluster.region_of("xt")?.id.to_string();
     operate(cluster, &["merge", &id, &target])?;
-    until("the two are one", || Ok(cluster.region_of("xm")?.id.to_string() == target))?;
+    until("the regions are merged", || Ok(cluster.region_of("xm")?.id.to_string() == target))?;
     let regions: Vec<String> = cluster.regions()?.iter().map(|region| region.id.to_string()).collect();
     let scatter: Vec<&str> =
         ["operators", "add", "scatter"].into_iter().chain(regions.iter().map(String::as_str)).collect();
     until("all regions are scattered", || cluster.ctl(&scatter).map(|_| true))?;
-    until("nothing is under way", || Ok(cluster.ctl(&["operators"])? == "no operator is under way"))?;
+    until("no operator is running", || Ok(cluster.ctl(&["operators"])? == "no running operators"))?;
     let history = cluster.ctl(&["operators", "history"])?;
     for name in ["admin-split-region", "admin-transfer-leader", "admin-merge-region"] {
         ensure!(history.lines().any(|line| line.contains(name)), "no {name} in: {history}");
@@ -99,7 +99,7 @@ fn operators(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// A peer on a store that has just died: shown, then cancelled.
+/// Adds a peer on a store that has just died. The stuck operator is listed and then cancelled.
 fn an_operator_that_cannot_go_on(cluster: &mut Cluster) -> Result<()> {
     cluster.add_store(|port| port)?;
     let last = |cluster: &Cluster| -> Result<u64> {
@@ -116,19 +116,19 @@ fn an_operator_that_cannot_go_on(cluster: &mut Cluster) -> Result<()> {
     cluster.stores[3].kill();
     let region = cluster.region_of("xa")?.id.to_string();
     cluster.ctl(&["operators", "add", "add-peer", &region, &store.to_string()])?;
-    until("it is under way", || Ok(cluster.ctl(&["operators"])?.contains("admin-add-peer")))?;
+    until("the operator is running", || Ok(cluster.ctl(&["operators"])?.contains("admin-add-peer")))?;
     let shown = cluster.ctl(&["operators", "show", &region])?;
     ensure!(shown.to_lowercase().starts_with("running"), "{shown}");
     cluster.ctl(&["operators", "cancel", &region])?;
-    ensure!(refused(cluster, &["operators", "cancel", &region])?.contains("no operator under way"));
-    until("nothing is under way", || Ok(cluster.ctl(&["operators"])? == "no operator is under way"))?;
-    // Whatever came of the peer: it is given up. Then the store is gone for good, as nobody is there to hold anything.
+    ensure!(refused(cluster, &["operators", "cancel", &region])?.contains("no running operator"));
+    until("no operator is running", || Ok(cluster.ctl(&["operators"])? == "no running operators"))?;
+    // Remove the peer if it was added. The store then holds nothing and becomes a tombstone.
     let peers = cluster.region(region.parse()?)?.stores;
     if peers.contains(&store) {
         operate(cluster, &["remove-peer", &region, &store.to_string()])?;
     }
     cluster.ctl(&["store", "decommission", &store.to_string()])?;
-    until("the dead store is gone for good", || {
+    until("the dead store is a tombstone", || {
         Ok(cluster.ctl(&["store", "progress", &store.to_string()])?.contains("Tombstone"))
     })
 }
@@ -139,16 +139,16 @@ fn a_store_leaves(cluster: &mut Cluster) -> Result<()> {
     let why = refused(cluster, &["store", "decommission", &leaving])?;
     ensure!(why.contains("cannot leave"), "{why}");
     cluster.add_store(|port| port)?;
-    until("there is room for what it holds", || {
+    until("another store can take its replicas", || {
         cluster.ctl(&["store", "decommission", &leaving]).map(|_| true)
     })?;
-    // Not that one after all; and then it is.
+    // Cancel the decommissioning, then start it again.
     cluster.ctl(&["store", "keep", &leaving])?;
     ensure!(cluster.ctl(&["store", "show", &leaving])?.contains("\tUp\t"));
     cluster.ctl(&["store", "decommission", &leaving])?;
     let progress = cluster.ctl(&["store", "progress", &leaving])?;
     ensure!(progress.starts_with(&format!("store {leaving} ")), "{progress}");
-    until("the store is empty and gone for good", || {
+    until("the store is empty and is now a tombstone", || {
         Ok(cluster.ctl(&["store", "progress", &leaving])?.contains("Tombstone: 0 regions"))
     })?;
     for region in cluster.regions()? {

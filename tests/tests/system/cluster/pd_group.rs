@@ -1,4 +1,4 @@
-//! Three placement drivers as processes: killed, paused, started again, and refused when they do not belong together.
+//! A group of three PD processes: kills, pauses, restarts and rejection of misconfigured members.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -56,7 +56,7 @@ impl Group {
         self.cluster.pds[at].kill();
     }
 
-    /// Index of the member that leads, as the members that run say.
+    /// Returns the index of the leader, as reported by the running members.
     async fn leader(&self) -> usize {
         let mut leader = None;
         until_async("a member leads", async || {
@@ -96,8 +96,8 @@ async fn a_killed_leader_costs_less_than_three_seconds() {
     }
 }
 
-/// Many clients ask while leaders are killed and paused; every timestamp is larger than all that were answered before it
-/// was asked for.
+/// Several clients request timestamps while leaders are killed and paused. Each timestamp exceeds all those
+/// returned before it was requested.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn timestamps_increase_over_killed_and_paused_leaders() {
     let group = Group::start();
@@ -128,7 +128,7 @@ async fn timestamps_increase_over_killed_and_paused_leaders() {
         } else {
             group.cluster.pds[leader].signal(Signal::SIGSTOP).unwrap();
         }
-        until_async("timestamps go on", async || Ok(newest.get() > Timestamp(seen.0 + (1 << 18))))
+        until_async("timestamps advance", async || Ok(newest.get() > Timestamp(seen.0 + (1 << 18))))
             .await
             .unwrap();
         if round % 2 == 0 {
@@ -155,11 +155,11 @@ async fn members_that_do_not_belong_are_refused_with_one_line() {
     };
     let victim = (group.leader().await + 1) % 3;
     group.kill_member(victim);
-    // Another list than the directory was made for.
+    // A member list that differs from the one the directory was created with.
     let other = group.members().replace(&group.peers[(victim + 1) % 3], "127.0.0.1:1");
     let text = refused(group.command(victim, &group.data(victim), &other).output().unwrap());
     assert!(text.contains("127.0.0.1:1") && text.contains("was made for"), "{text}");
-    // Another list than the other members have.
+    // A member list that differs from the other members'.
     let fresh = group.cluster.dir().join("fresh");
     let text = refused(group.command(victim, &fresh, &other).output().unwrap());
     assert!(text.contains("initial-cluster"), "{text}");
@@ -167,7 +167,7 @@ async fn members_that_do_not_belong_are_refused_with_one_line() {
     let lost = group.cluster.dir().join("lost");
     let text = refused(group.command(victim, &lost, &group.members()).output().unwrap());
     assert!(text.contains("another data directory"), "{text}");
-    // Not one of them at all, and with its own directory it comes back.
+    // An invalid number of members. With its own directory and list, the member then rejoins.
     let two = group.members().rsplit_once(',').unwrap().0.to_owned();
     let text = refused(group.command(0, &fresh, &two).output().unwrap());
     assert!(text.contains("1, 3 or 5"), "{text}");
@@ -175,7 +175,7 @@ async fn members_that_do_not_belong_are_refused_with_one_line() {
     group.cluster.pds[victim].wait_ready().unwrap();
 }
 
-/// The largest timestamp that any task saw.
+/// Tracks the largest timestamp that any task has seen.
 mod newest {
     use std::sync::atomic::{AtomicU64, Ordering};
 

@@ -1,4 +1,4 @@
-//! A cluster of processes seen through SQL: deadlocks over stores, reads of followers and of the past.
+//! SQL tests on a multi-process cluster: cross-store deadlocks, follower reads and stale reads.
 
 use std::time::{Duration, Instant};
 
@@ -8,7 +8,7 @@ use mysql_async::prelude::Queryable;
 use rutile_tests::cluster::Cluster;
 use rutile_tests::wait::until;
 
-/// Tables `d.a` and `d.b` with rows 1 to 3, led from different stores.
+/// Creates tables `d.a` and `d.b` with rows 1 to 3, whose region leaders are on different stores.
 async fn two_tables(cluster: &Cluster, conn: &mut Conn) -> Result<()> {
     conn.query_drop("CREATE DATABASE d").await?;
     for table in ["a", "b"] {
@@ -22,7 +22,7 @@ async fn two_tables(cluster: &Cluster, conn: &mut Conn) -> Result<()> {
         }
         cluster.ctl(&["operators", "add", "split", &region.id.to_string(), "table:d.b"]).map(|_| false)
     })?;
-    // Nobody moves them while we look.
+    // Disable the schedulers, so that the leaders stay in place.
     for name in cluster.ctl(&["scheduler", "list"])?.lines() {
         cluster.ctl(&["scheduler", "off", name])?;
     }
@@ -35,7 +35,7 @@ async fn two_tables(cluster: &Cluster, conn: &mut Conn) -> Result<()> {
 fn code(error: &mysql_async::Error) -> u16 {
     match error {
         mysql_async::Error::Server(error) => error.code,
-        other => panic!("no answer of the server: {other}"),
+        other => panic!("not a server error: {other}"),
     }
 }
 
@@ -47,7 +47,7 @@ async fn a_deadlock_over_stores_is_error_1213() -> Result<()> {
     two_tables(&cluster, &mut first).await?;
     for round in 0..4 {
         if round == 2 {
-            // Another store is the detector: the one that leads the region of the first key.
+            // Move the deadlock detector, which runs on the leader of the first region, to another store.
             let region = cluster.region_of("0x00")?;
             let other =
                 region.stores.iter().find(|store| Some(**store) != region.leader).context("one store")?;
@@ -60,7 +60,7 @@ async fn a_deadlock_over_stores_is_error_1213() -> Result<()> {
         let begun = Instant::now();
         let crosswise = async |conn: &mut Conn, table: &str| {
             let result = conn.query_drop(format!("UPDATE d.{table} SET v = v + 1 WHERE id = 1")).await;
-            // The victim's transaction is gone; the other one ends and is done.
+            // The victim has already been rolled back. The other transaction commits.
             conn.query_drop("COMMIT").await?;
             Ok::<_, mysql_async::Error>(result.err().map(|error| code(&error)))
         };
@@ -68,10 +68,10 @@ async fn a_deadlock_over_stores_is_error_1213() -> Result<()> {
         let codes = [one?, two?];
         ensure!(codes.contains(&Some(1213)) && codes.contains(&None), "round {round}: {codes:?}");
         let took = begun.elapsed();
-        println!("round {round}: told after {took:?}");
+        println!("round {round}: detected after {took:?}");
         ensure!(took < Duration::from_secs(20), "round {round}: after {took:?}, the lock wait lasts 50 s");
     }
-    // Each round one of them has changed both.
+    // In each round, exactly one transaction updated both rows.
     let sums: Vec<(i64, i64)> =
         first.query("SELECT a.v, b.v FROM d.a JOIN d.b USING (id) WHERE id = 1").await?;
     ensure!(sums == [(14, 14)], "{sums:?}");
@@ -86,7 +86,7 @@ async fn reads_of_followers_and_of_the_past() -> Result<()> {
     cluster.add_sql()?;
     let mut writer = cluster.connect("").await?;
     two_tables(&cluster, &mut writer).await?;
-    // Through the other server, whose cache of regions knows nothing of what was written.
+    // Read through the other server, whose region cache has not seen the writes.
     let mut reader = rutile_tests::process::connect(cluster.sql[1].port, "d").await?;
     let all = "SELECT a.v, b.v FROM a JOIN b USING (id) ORDER BY id";
     for kind in ["follower", "leader-and-follower", "leader"] {
@@ -107,7 +107,7 @@ async fn reads_of_followers_and_of_the_past() -> Result<()> {
     let refused = reader.query_drop("SET rutile_replica_read = 'nearest'").await.unwrap_err();
     ensure!(code(&refused) == 1231, "{refused}");
 
-    // The past.
+    // Stale reads with AS OF TIMESTAMP.
     let then: String = writer.query_first("SELECT CAST(NOW(6) AS CHAR)").await?.context("no time")?;
     tokio::time::sleep(Duration::from_millis(50)).await;
     writer.query_drop("UPDATE d.a SET v = 77").await?;
@@ -127,7 +127,7 @@ async fn reads_of_followers_and_of_the_past() -> Result<()> {
         let refused = reader.query_drop(statement).await.unwrap_err();
         ensure!(code(&refused) == 8135 && refused.to_string().contains(why), "{bad}: {refused}");
     }
-    // With a staleness of a second, a statement sees what was there a second ago, at most a little more.
+    // With a staleness of one second, a statement sees data that is about one second old.
     reader.query_drop("SET rutile_read_staleness = 1").await?;
     let begun = Instant::now();
     writer.query_drop("UPDATE d.a SET v = 78").await?;

@@ -1,4 +1,4 @@
-//! Which regions are merged: those that are small and were not split lately.
+//! Region merging: only small regions that have not been split recently are merged.
 
 use std::time::Duration;
 
@@ -9,17 +9,17 @@ use rutile_tests::cluster::Cluster;
 use rutile_tests::process::Process;
 use rutile_tests::wait::until;
 
-/// Time for several heartbeats of each region, and for many looks of the placement driver.
+/// Long enough for several heartbeats of each region and many PD scheduling rounds.
 const WATCHED: Duration = Duration::from_secs(5);
 const NAMES: [&str; 4] = ["ka", "kb", "kc", "kd"];
 
-/// How many regions begin at one of [`NAMES`].
+/// Returns the number of regions that start at one of [`NAMES`].
 fn bounds(cluster: &Cluster) -> Result<usize> {
     let is_named = |start: &str| NAMES.iter().any(|name| start.contains(name));
     Ok(cluster.regions()?.iter().filter(|region| is_named(&region.start)).count())
 }
 
-/// A region for each name, on two stores: of one alone nothing is scheduled.
+/// Starts a cluster with one region per name. It has two stores, because PD schedules nothing with only one.
 async fn divided() -> Result<(Cluster, Client)> {
     let cluster = Cluster::with_stores(2)?;
     let client = Client::connect(&[format!("127.0.0.1:{}", cluster.pds[0].port)]).await?;
@@ -36,10 +36,10 @@ async fn what_was_split_stays_apart_for_the_interval() -> Result<()> {
     tokio::time::sleep(WATCHED).await;
     ensure!(bounds(&cluster)? == NAMES.len(), "{:?}", cluster.regions()?);
     cluster.ctl(&["config", "set", "split-merge-interval-s", "1"])?;
-    until("they are one", || Ok(bounds(&cluster)? == 0))
+    until("the regions are merged", || Ok(bounds(&cluster)? == 0))
 }
 
-/// Makes each region large. Its values cannot be compressed.
+/// Fills each region with incompressible values.
 async fn fill(client: &Client) -> Result<()> {
     for name in NAMES {
         let txn = client.begin(TxnOptions::default()).await?;
@@ -53,7 +53,7 @@ async fn fill(client: &Client) -> Result<()> {
     Ok(())
 }
 
-/// Lets small regions be merged at once, and sees that none is.
+/// Allows small regions to merge immediately, and checks that none does.
 async fn none_is_small(cluster: &Cluster) -> Result<()> {
     tokio::time::sleep(WATCHED).await;
     cluster.ctl(&["config", "set", "max-merge-region-size-bytes", "200000"])?;
@@ -78,5 +78,5 @@ async fn regions_are_small_once_emptied() -> Result<()> {
     fill(&client).await?;
     none_is_small(&cluster).await?;
     client.unsafe_destroy_range(&KeyRange::prefix(b"k")).await?;
-    until("they are one", || Ok(bounds(&cluster)? == 0))
+    until("the regions are merged", || Ok(bounds(&cluster)? == 0))
 }

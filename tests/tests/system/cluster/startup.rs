@@ -1,4 +1,4 @@
-//! The binary as a user meets it: starts, stops, and what it says when something is wrong.
+//! The binary from a user's point of view: startup, shutdown and error messages.
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -52,7 +52,7 @@ fn run(args: &[&str]) -> Output {
     rutile().args(args).output().unwrap()
 }
 
-/// Exit code 1 and one line on stderr, which is the answer.
+/// Asserts exit code 1 and a single line on stderr, and returns that line.
 fn refused(output: &Output) -> String {
     let text = String::from_utf8(output.stderr.clone()).unwrap();
     assert_eq!(output.status.code(), Some(1), "{text}");
@@ -146,7 +146,7 @@ fn spawn(dir: &Path, port: u16, args: &[&str]) -> Process {
     process
 }
 
-/// What a path answers, once there is an answer with `word` in it.
+/// Polls an HTTP path until the response contains `word`.
 fn page_with(port: u16, path: &str, word: &str) {
     until(&format!("{path} shows {word}"), || {
         let mut stream = TcpStream::connect(("127.0.0.1", port))?;
@@ -195,7 +195,7 @@ fn processes_start_in_any_order() {
     let pd_args = ["pd", "--data-dir", &data("pd"), "--client-addr", &pd_addr, "--peer-addr", &at(peer)];
     let _pd = spawn(dir.path(), pd, &[&pd_args[..], &["--initial-cluster", &peer_url]].concat());
     page_with(sql_status, "/status", "first store");
-    assert!(TcpStream::connect(("127.0.0.1", sql)).is_err(), "nobody is let in before there is a store");
+    assert!(TcpStream::connect(("127.0.0.1", sql)).is_err(), "no connection is accepted before a store exists");
     let _kv = spawn(dir.path(), kv, &kv_args);
     page_with(sql_status, "/status", "ready");
     assert!(TcpStream::connect(("127.0.0.1", sql)).is_ok());

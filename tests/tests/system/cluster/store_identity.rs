@@ -1,4 +1,5 @@
-//! Stores that do not belong where they are started: refused with one line that says what is wrong and what to do.
+//! A store that is started with the wrong directory, address or cluster fails with one line that says what is
+//! wrong and what to do.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -7,12 +8,12 @@ use std::process::Command;
 use rutile_tests::cluster::Cluster;
 use rutile_tests::process::{Process, binary, words};
 
-/// Addresses that nobody listens on now.
+/// Returns free loopback addresses.
 fn free_addresses<const N: usize>() -> [SocketAddr; N] {
     rutile_tests::ports::free().unwrap().map(|port| SocketAddr::from(([127, 0, 0, 1], port)))
 }
 
-/// A placement driver, and stores that are started as needed.
+/// A PD process, with stores started on demand.
 struct Fixture(Cluster);
 
 impl Fixture {
@@ -34,7 +35,7 @@ impl Fixture {
         Process::start(self.0.dir(), name, address.port(), self.args(&self.data(name), address)).unwrap()
     }
 
-    /// The one line with which a store is refused.
+    /// Starts a store that must fail, and returns its one-line error.
     fn refused(&self, data: &Path, address: SocketAddr) -> String {
         let output = Command::new(binary().unwrap()).args(self.args(data, address)).output().unwrap();
         let text = String::from_utf8(output.stderr).unwrap();
@@ -73,7 +74,7 @@ fn an_address_belongs_to_one_store() {
         text.contains(&address.to_string()) && text.contains("store") && text.contains("--addr"),
         "{text}"
     );
-    // Its owner may have it.
+    // The original store may reuse its address.
     drop(cluster.store("kv-1", address));
 }
 
@@ -90,7 +91,8 @@ fn a_store_belongs_to_one_cluster() {
     drop(one.store("kv-1", address));
 }
 
-/// Logs and data of different stores: of one cluster, and of two clusters, where the stores' ids are the same.
+/// Mixes the Raft logs and data of different stores: within one cluster, and across two clusters with equal
+/// store ids.
 #[test]
 fn logs_and_data_belong_together() {
     let (one, two) = (Fixture::start(), Fixture::start());
@@ -106,7 +108,7 @@ fn logs_and_data_belong_together() {
         copy(&logs.join("raft"), &mixed);
         copy(&data.join("db"), &mixed);
         let text = one.refused(&mixed, first);
-        assert!(text.contains(name) && text.contains("does not belong together"), "{text}");
+        assert!(text.contains(name) && text.contains("is inconsistent"), "{text}");
     }
     for (name, lost, what) in [("no-logs", "raft", "no raft logs"), ("no-data", "db", "no data")] {
         let half = one.data(name);

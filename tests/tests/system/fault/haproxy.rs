@@ -1,4 +1,5 @@
-//! HAProxy in front of two SQL servers, with its own MySQL check: one of them is killed, and clients that connect again go on.
+//! Failover behind HAProxy with its MySQL health check: one of two SQL servers is killed, and clients
+//! continue after reconnecting.
 
 use std::net::SocketAddr;
 use std::process::{Child, Command, Stdio};
@@ -52,7 +53,7 @@ async fn clients_behind_haproxy_go_on_when_a_server_dies() {
     let cluster = Cluster::launch(Plan { pds: 1, ..Plan::default() }).await;
     cluster.query("CREATE USER 'haproxy_check'@'%'").await;
     let proxy = Proxy::start(&cluster.sql_addresses());
-    eventually("the proxy lets clients in", || async { sql::connect(proxy.address, "test").await.is_ok() })
+    eventually("the proxy accepts connections", || async { sql::connect(proxy.address, "test").await.is_ok() })
         .await;
     let load = Load::start(&cluster, &[proxy.address], 0).await;
     let servers: Vec<NodeId> = cluster.of(Role::Sql).collect();
@@ -62,7 +63,7 @@ async fn clients_behind_haproxy_go_on_when_a_server_dies() {
         let took = load.goes_on(Instant::now()).await;
         let failures = load.take_failures();
         println!(
-            "a server behind HAProxy is killed: all clients go on after {} ms; {} statements failed",
+            "server killed behind HAProxy: all clients resumed after {} ms; {} statements failed",
             took.as_millis(),
             failures.len()
         );

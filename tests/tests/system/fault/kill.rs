@@ -1,6 +1,6 @@
-//! `kill -9` under load: how long until writes go on, and what the clients notice.
+//! `kill -9` under load: measures the time until writes resume and the errors that clients see.
 //!
-//! `KILLS=10 cargo test --release --workspace --test system -- fault::kill --nocapture` prints the figures.
+//! `KILLS=10 cargo test --release --workspace --test fault -- kill --nocapture` prints the measurements.
 
 use std::time::{Duration, Instant};
 
@@ -14,17 +14,17 @@ fn figures(what: &str, mut spans: Vec<Duration>, failures: usize) {
     spans.sort();
     let ms = |at: usize| spans[at].as_millis();
     println!(
-        "{what}: writes go on after {} / {} / {} ms (least, median, most of {}); {failures} statements failed",
+        "{what}: writes resumed after {} / {} / {} ms (min, median, max of {}); {failures} statements failed",
         ms(0),
         ms(spans.len() / 2),
         ms(spans.len() - 1),
         spans.len(),
     );
-    // The goal is 3 s; machines that run tests are slow.
+    // The target is 3 s; the limit allows for slow test machines.
     assert!(spans[spans.len() / 2] < Duration::from_secs(10), "{what}: {spans:?}");
 }
 
-/// Waits until a process that was started again answers and every region has three replicas that follow.
+/// Waits until a restarted process accepts connections and every region has three up-to-date replicas.
 async fn is_back(cluster: &Cluster, at: NodeId) {
     let address = cluster[at].address;
     eventually("the process is back", || async {
@@ -39,7 +39,7 @@ async fn is_back(cluster: &Cluster, at: NodeId) {
     cluster.recovers(3).await;
 }
 
-/// Kills what `choose` finds, again and again.
+/// Repeatedly kills and restarts the process that `choose` returns.
 async fn kills<F: Future<Output = Option<NodeId>>>(
     what: &str,
     cluster: &Cluster,
@@ -72,8 +72,8 @@ async fn kills<F: Future<Output = Option<NodeId>>>(
 async fn kill_under_load() {
     let cluster = Cluster::launch(Plan::default()).await;
     let load = Load::start(&cluster, &cluster.sql_addresses(), 0).await;
-    kills("a store that leads is killed", &cluster, &load, || cluster.leader_of("test.written")).await;
-    kills("the placement driver that leads is killed", &cluster, &load, || cluster.pd_leader()).await;
+    kills("the leader store is killed", &cluster, &load, || cluster.leader_of("test.written")).await;
+    kills("the PD leader is killed", &cluster, &load, || cluster.pd_leader()).await;
     let servers: Vec<NodeId> = cluster.of(Role::Sql).collect();
     let (mut spans, mut failed) = (vec![], 0);
     for kill in 0..setting("KILLS", 2) as usize {
@@ -84,7 +84,7 @@ async fn kill_under_load() {
         spans.push(load.goes_on(Instant::now()).await);
         let failures = load.take_failures();
         let others: Vec<_> = failures.iter().filter(|(w, _)| w % servers.len() != victim).collect();
-        assert!(others.is_empty(), "clients of the other server noticed: {others:?}");
+        assert!(others.is_empty(), "clients of the other server saw errors: {others:?}");
         failed += failures.len();
         cluster[servers[victim]].spawn().unwrap();
         is_back(&cluster, servers[victim]).await;

@@ -1,4 +1,4 @@
-//! Clients that write without a pause, and notice everything.
+//! A continuous insert workload that records every acknowledgement and failure.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -11,37 +11,38 @@ use rutile_tests::cluster::sql::{Failure, Session, session};
 use rutile_tests::wait::{TIMEOUT, eventually};
 use tokio::task::JoinHandle;
 
-/// Clients that write at the same time.
+/// Number of concurrent writers.
 pub const WRITERS: usize = 8;
 
-/// What one writer did last.
+/// Timing of a writer's latest acknowledged statement.
 #[derive(Clone, Copy)]
 struct Latest {
-    /// When its newest acknowledged statement was begun and when it ended.
+    /// Start time of the statement.
     begun: Instant,
     ended: Instant,
 }
 
-/// Clients that insert rows one after the other.
+/// A set of writers that each insert rows sequentially.
 pub struct Load {
     stop: AtomicBool,
     latest: Vec<Mutex<Option<Latest>>>,
-    /// By writer: when, and why.
+    /// Failed statements, with the index of the writer.
     failures: Mutex<Vec<(usize, Failure)>>,
-    /// Rows that were acknowledged.
+    /// Ids of the acknowledged rows.
     rows: Mutex<Vec<i64>>,
-    /// By writer: the server it is connected to.
+    /// Index of the server that each writer is connected to.
     server: Vec<AtomicUsize>,
-    /// Whenever it changes, every writer goes back to its own server.
+    /// Incremented to make every writer reconnect to its assigned server.
     round: AtomicUsize,
-    /// Length of one column of a row.
+    /// Length of the `text` column of each row.
     row_bytes: usize,
     is_slow: AtomicBool,
     tasks: Mutex<Vec<JoinHandle<()>>>,
 }
 
 impl Load {
-    /// Writer `w` is connected to server `w` modulo the number of servers. Rows are written all over the table.
+    /// Starts the writers. Writer `w` connects to server `w % servers.len()`. Row ids are scattered over the
+    /// key range.
     pub async fn start(cluster: &Cluster, servers: &[SocketAddr], row_bytes: usize) -> Arc<Self> {
         cluster.query("CREATE TABLE test.written (id BIGINT PRIMARY KEY, w INT, text TEXT)").await;
         cluster.is_known("test.written").await;
@@ -73,7 +74,7 @@ impl Load {
                 session.go_to(w);
             }
             let begun = Instant::now();
-            // One after the other, but far from each other.
+            // Scatter consecutive numbers over the key range.
             let id = number.wrapping_mul(0x1E37_79B9_7F4A_7C15) & i64::MAX;
             match session.change("INSERT INTO written VALUES (?, ?, ?)", (id, w, &text)).await {
                 Ok(_) => {
@@ -90,12 +91,13 @@ impl Load {
         }
     }
 
-    /// How long after `from` every writer had a statement acknowledged that it began later.
+    /// Returns the time from `from` until every writer has completed a statement that it started after
+    /// `from`.
     pub async fn goes_on(&self, from: Instant) -> Duration {
         let mut first: Vec<Option<Instant>> = vec![None; WRITERS];
         let deadline = Instant::now() + TIMEOUT;
         while first.iter().any(Option::is_none) {
-            assert!(Instant::now() < deadline, "writes do not go on; failures: {:?}", self.failures.lock());
+            assert!(Instant::now() < deadline, "writes did not resume; failures: {:?}", self.failures.lock());
             for (first, latest) in first.iter_mut().zip(&self.latest) {
                 let news = latest.lock().filter(|latest| latest.begun > from);
                 *first = first.or(news.map(|latest| latest.ended));
@@ -105,16 +107,16 @@ impl Load {
         first.into_iter().flatten().map(|at| at - from).max().expect("there are writers")
     }
 
-    /// Every writer goes to its own server.
+    /// Reconnects every writer to its assigned server.
     pub async fn spread(&self, servers: usize) {
         self.round.fetch_add(1, Ordering::Relaxed);
-        eventually("every writer is at its own server", || async {
+        eventually("every writer is connected to its assigned server", || async {
             (0..WRITERS).all(|w| self.server[w].load(Ordering::Relaxed) == w % servers)
         })
         .await;
     }
 
-    /// From now on every writer pauses between its rows.
+    /// Makes every writer pause between rows.
     pub fn go_slowly(&self) {
         self.is_slow.store(true, Ordering::Relaxed);
     }
@@ -123,7 +125,7 @@ impl Load {
         std::mem::take(&mut *self.failures.lock())
     }
 
-    /// Stops the writers; every acknowledged row is there.
+    /// Stops the writers and asserts that every acknowledged row exists.
     pub async fn check(&self, cluster: &Cluster) {
         self.stop.store(true, Ordering::Relaxed);
         let tasks = std::mem::take(&mut *self.tasks.lock());
@@ -136,6 +138,6 @@ impl Load {
         let rows = self.rows.lock();
         let lost: Vec<&i64> = rows.iter().filter(|id| !there.contains(id)).collect();
         assert!(lost.is_empty(), "{} acknowledged rows are lost: {lost:?}", lost.len());
-        println!("{} rows were acknowledged and are there", rows.len());
+        println!("{} acknowledged rows are all present", rows.len());
     }
 }

@@ -1,4 +1,5 @@
-//! Clusters of real processes that are killed, paused, cut off from each other and slowed down while clients work.
+//! Fault injection tests: real cluster processes are killed, paused, partitioned and slowed down under a
+//! client workload.
 
 mod haproxy;
 mod kill;

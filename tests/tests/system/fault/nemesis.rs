@@ -1,4 +1,4 @@
-//! Does harm to a cluster and undoes it. What it does follows from a seed.
+//! The nemesis: injects faults into a cluster and heals them. The sequence of faults is determined by a seed.
 
 use std::time::Duration;
 
@@ -7,39 +7,39 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
-/// One kind of harm.
+/// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
     KillStore,
     KillPd,
     KillPdLeader,
     KillSql,
-    /// Power loss of everything.
+    /// Kills every process at once, as in a power failure.
     KillAll,
     PauseStore,
     PausePdLeader,
     PauseSql,
-    /// A store reaches nobody of the cluster, but the clients reach it.
+    /// Partitions a store from the cluster; clients can still reach it.
     CutStore,
-    /// A store reaches nobody at all.
+    /// Partitions a store from both the cluster and the clients.
     IsolateStore,
-    /// What a store sends does not arrive at the others.
+    /// Drops the outgoing packets of a store.
     MuteStore,
-    /// What the others send does not arrive at a store.
+    /// Drops the packets that other processes send to a store.
     DeafStore,
-    /// Two stores cannot reach each other, the third reaches both.
+    /// Partitions two stores from each other; the third reaches both.
     CutTwoStores,
-    /// A store reaches the other stores but no placement driver.
+    /// Partitions a store from all PD members, but not from other stores.
     CutStoreFromPd,
-    /// The placement driver that leads reaches nobody.
+    /// Isolates the PD leader.
     CutPdLeader,
-    /// A SQL server does not reach one of the stores.
+    /// Partitions a SQL server from one store.
     CutSqlFromStore,
-    /// Packets get lost everywhere.
+    /// Drops random packets on all hosts.
     Loss,
-    /// What a store sends comes late.
+    /// Delays the outgoing packets of a store.
     Delay,
-    /// A store's disk is slow.
+    /// Slows down the fsyncs of a store.
     SlowDisk,
 }
 
@@ -62,16 +62,16 @@ const NETWORK: [Fault; 10] = [
     Delay,
 ];
 
-/// The source of harm.
+/// A seeded fault injector.
 pub struct Nemesis {
     rng: StdRng,
     kinds: Vec<Fault>,
-    /// Those still to come before any comes again.
+    /// Fault kinds not yet used in the current round.
     deck: Vec<Fault>,
 }
 
 impl Nemesis {
-    /// With all faults that are possible here.
+    /// Creates a nemesis that uses every fault this environment supports.
     pub fn new(cluster: &Cluster, seed: u64) -> Self {
         let mut kinds = EVERYWHERE.to_vec();
         if cluster.network.is_some() {
@@ -83,13 +83,13 @@ impl Nemesis {
         Nemesis { rng: StdRng::seed_from_u64(seed), kinds, deck: vec![] }
     }
 
-    /// Only with these.
+    /// Restricts the nemesis to the given faults.
     pub fn only(mut self, kinds: &[Fault]) -> Self {
         self.kinds = kinds.to_vec();
         self
     }
 
-    /// The next fault: every kind once before any comes again.
+    /// Picks the next fault. Every kind is used once before any repeats.
     fn draw(&mut self) -> Fault {
         if self.deck.is_empty() {
             self.deck = self.kinds.clone();
@@ -98,7 +98,8 @@ impl Nemesis {
         self.deck.swap_remove(at)
     }
 
-    /// One fault for a while, now and then another one with it, and their end.
+    /// Injects one fault (occasionally two), waits for a random time and heals the cluster. Returns a
+    /// description.
     pub async fn strike(&mut self, cluster: &Cluster) -> String {
         let mut what = self.begin(cluster).await;
         if self.kinds.len() > 2 && self.rng.random_bool(0.25) {
@@ -112,14 +113,14 @@ impl Nemesis {
         what
     }
 
-    /// Begins a fault; answers what it is.
+    /// Injects the next fault and returns its description.
     async fn begin(&mut self, cluster: &Cluster) -> String {
         let fault = self.draw();
         let of = |role| cluster.of(role).collect::<Vec<_>>();
         let (stores, pds, sqls) = (of(Role::Kv), of(Role::Pd), of(Role::Sql));
         let store = *stores.choose(&mut self.rng).expect("there are stores");
         let other = stores.iter().copied().find(|at| *at != store).unwrap_or(store);
-        let pd = *pds.choose(&mut self.rng).expect("there are placement drivers");
+        let pd = *pds.choose(&mut self.rng).expect("there are PD members");
         let sql = *sqls.choose(&mut self.rng).expect("there are SQL servers");
         let pd_leader = match fault {
             KillPdLeader | PausePdLeader | CutPdLeader => cluster.pd_leader().await.unwrap_or(pd),
@@ -176,11 +177,11 @@ impl Nemesis {
                 return "packets lost";
             }
             Delay => return network.delay(host(victim), self.rng.random_range(10..80)),
-            _ => unreachable!("{fault:?} is no fault of the network"),
+            _ => unreachable!("{fault:?} is not a network fault"),
         }
         if fault == MuteStore {
             network.cut(host(victim), CLIENTS);
         }
-        "cut off"
+        "partitioned"
     }
 }

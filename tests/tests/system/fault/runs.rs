@@ -1,7 +1,8 @@
-//! Runs of faults while clients work, and whether the checks find mistakes.
+//! Randomized fault injection under a client workload, and self-tests that the checkers detect anomalies.
 //!
-//! So many faults, and as many more as fit in the time:
-//! `FAULTS=200 FAULT_SECONDS=3600 FAULT_SEED=7 cargo test --release --workspace --test system -- clients_see --nocapture`
+//! A run injects at least `FAULTS` faults and continues until `FAULT_SECONDS` have passed:
+//! `FAULTS=200 FAULT_SECONDS=3600 FAULT_SEED=7 cargo test --release --workspace --test fault -- clients_see
+//! --nocapture`
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -11,7 +12,8 @@ use rutile_tests::tools::setting;
 use super::nemesis::{Fault, Nemesis};
 use super::workload::{Mistake, Work};
 
-/// Small regions, so that they split while faults happen; logs are short, so that stores that were away need snapshots.
+/// Small regions, so that splits happen during faults, and short Raft logs, so that lagging stores need
+/// snapshots.
 const SMALL: &str = "region-size-max = '256KiB'\nregion-split-size = '128KiB'\nsplit-check-diff = '32KiB'\n\
     log-gc-interval = '1s'\nlog-gc-keep = 32\nlog-gc-lag-max = 512\n";
 
@@ -19,7 +21,7 @@ fn plan() -> Plan {
     Plan { network: true, slow_disks: true, raft_config: SMALL, ..Plan::default() }
 }
 
-/// The seed of a run: each run has another, unless one is given.
+/// Returns `FAULT_SEED` if it is set, otherwise a different seed for each run.
 fn seed() -> u64 {
     let clock = SystemTime::now().duration_since(UNIX_EPOCH).map_or(1, |d| d.subsec_nanos());
     setting("FAULT_SEED", u64::from(clock))
@@ -40,7 +42,7 @@ async fn clients_see_no_fault() {
         fault += 1;
         nemesis.strike(&cluster).await;
         tokio::time::sleep(Duration::from_millis(300)).await;
-        // In long runs now and then: nothing stays broken.
+        // In long runs, check periodically that the cluster recovers.
         if fault % 8 == 0 {
             work.goes_on().await;
         }
@@ -48,14 +50,14 @@ async fn clients_see_no_fault() {
     cluster.heal().await;
     let healed = Instant::now();
     work.goes_on().await;
-    println!("all clients go on {} ms after the last of {fault} faults", healed.elapsed().as_millis());
+    println!("all clients resumed {} ms after the last of {fault} faults", healed.elapsed().as_millis());
     cluster.recovers(3).await;
     let wrong = work.check().await;
     assert!(wrong.is_empty(), "FAULT_SEED={seed}: {wrong:#?}");
     cluster.assert_sound();
 }
 
-/// A run with a mistake in it; answers what was found.
+/// Runs the workload with an injected bug and returns the violations found.
 async fn found(mistake: Mistake, faults: &[Fault]) -> Vec<String> {
     let cluster = Cluster::launch(Plan { pds: 1, raft_config: SMALL, ..Plan::default() }).await;
     let work = Work::start(&cluster, mistake).await;
@@ -64,7 +66,7 @@ async fn found(mistake: Mistake, faults: &[Fault]) -> Vec<String> {
         nemesis.strike(&cluster).await;
         work.goes_on().await;
     }
-    // Long enough to meet the mistake.
+    // Run long enough to trigger the bug.
     for _ in 0..5 {
         work.goes_on().await;
     }
@@ -80,12 +82,12 @@ async fn the_checks_find_mistakes_of_clients() {
     let wrong = found(Mistake::TornTransfers, &[]).await;
     assert_found(&wrong, "a reader saw the total");
     let wrong = found(Mistake::StaleReads, &[]).await;
-    assert_found(&wrong, "no register behaves like");
+    assert_found(&wrong, "non-linearizable history");
     let wrong = found(Mistake::EarlyAcknowledgement, &[Fault::KillSql, Fault::KillSql]).await;
     assert_found(&wrong, "acknowledged rows are lost");
 }
 
-/// Disks that lie about their syncs: after a power loss two stores have the state of some time before.
+/// Simulates disks that ignore fsync: after a power failure, two stores revert to an earlier state.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_checks_find_disks_that_lose_what_was_synced() {
     let cluster = Cluster::launch(Plan { pds: 1, ..Plan::default() }).await;
@@ -105,7 +107,7 @@ async fn the_checks_find_disks_that_lose_what_was_synced() {
     work.goes_on().await;
     kill_stores();
     victims.iter().for_each(|at| copy(&stash(*at), &cluster.data(*at)));
-    // The store that lost nothing would still lead them to the right state.
+    // Keep the intact store down; otherwise it would become leader and repair the other two.
     let third = cluster.of(Role::Kv).nth(2).expect("three stores");
     victims.iter().for_each(|at| cluster[*at].spawn().unwrap());
     work.goes_on().await;

@@ -1,4 +1,5 @@
-//! A cluster that grows by a store and loses it again while clients write: they notice nothing, and no replica is missing.
+//! Adds and then decommissions a store under write load. Clients see no errors and no region is ever
+//! under-replicated.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -10,10 +11,10 @@ use rutile_tests::wait::eventually;
 use super::load::Load;
 
 const SMALL: &str = "region-size-max = '192KiB'\nregion-split-size = '96KiB'\nsplit-check-diff = '32KiB'\n";
-/// Bytes of a row.
+/// Size of a row.
 const ROW: usize = 2000;
 
-/// Whether every number is within 10 per cent of the average, or next to it.
+/// Returns whether every count is within 10% of the average, or within 1 of it.
 fn is_even(counts: impl Iterator<Item = i64> + Clone) -> bool {
     let average = counts.clone().sum::<i64>() as f64 / counts.clone().count() as f64;
     counts.into_iter().all(|count| (count as f64 - average).abs() <= (average * 0.1).max(1.0))
@@ -24,7 +25,7 @@ async fn is_spread(cluster: &Cluster, stores: usize) -> bool {
     counts.len() == stores && is_even(counts.values().map(|c| c.0)) && is_even(counts.values().map(|c| c.1))
 }
 
-/// No region has fewer than three replicas that vote, at any time.
+/// Asserts that every region has at least three voting replicas.
 async fn assert_none_missing(cluster: &Cluster) {
     for region in cluster.region_infos().await {
         assert!(region.voting.len() >= 3, "a replica is missing: {region:?}");
@@ -49,12 +50,12 @@ async fn a_fourth_store_takes_its_share_and_leaves_without_a_missing_replica() {
     let begun = Instant::now();
     let added = cluster.define_store(|port| port).unwrap();
     cluster[added].spawn().unwrap();
-    eventually("four stores are even", || async {
+    eventually("four stores are balanced", || async {
         assert_none_missing(&cluster).await;
         is_spread(&cluster, 4).await
     })
     .await;
-    show("four stores are even", &cluster.stores().await, begun);
+    show("four stores are balanced", &cluster.stores().await, begun);
 
     let id = cluster.store_id(added).await.expect("the store is known");
     let begun = Instant::now();
@@ -73,7 +74,7 @@ async fn a_fourth_store_takes_its_share_and_leaves_without_a_missing_replica() {
     load.goes_on(Instant::now()).await;
 
     let failures = load.take_failures();
-    assert!(failures.is_empty(), "clients noticed: {failures:?}");
+    assert!(failures.is_empty(), "clients saw errors: {failures:?}");
     // Two stores cannot hold three replicas.
     let first = *cluster.stores().await.keys().next().expect("three stores");
     let refused = cluster.ctl_output(&["store", "decommission", &first.to_string()]).unwrap();

@@ -1,4 +1,4 @@
-//! Backups, judged by their restores.
+//! Backups, verified by restoring them.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -13,7 +13,7 @@ use tokio::task::{JoinHandle, JoinSet};
 
 use super::machines::{Aside, Machines, Shell, has, numbers, refused, source, sql};
 
-/// An S3 server behind a link that can be cut.
+/// An S3 server behind a proxy that can be stopped.
 struct Bucket {
     ports: [u16; 2],
     link: Option<JoinHandle<()>>,
@@ -89,7 +89,7 @@ fn everything_comes_back_in_another_cluster() -> Result<()> {
     has(&shell.run(&format!("rutile backup verify {place} --encryption-password-file key"))?, "is good")?;
     refused(
         shell.run(&format!("rutile backup verify {place} --encryption-password-file other")),
-        "another password",
+        "a different password",
     )?;
     refused(shell.run(&format!("rutile backup verify {place}")), "is encrypted")?;
 
@@ -110,10 +110,10 @@ fn everything_comes_back_in_another_cluster() -> Result<()> {
     ensure!(sql(to, "USE shop2; DELETE FROM item; SELECT COUNT(*) FROM note")? == "0");
 
     shell.run("printf damage | dd of=$(ls -S all/data/*/* | sed -n 1p) seek=200 bs=1 conv=notrunc")?;
-    refused(rutile("restore", to), "is damaged")?;
+    refused(rutile("restore", to), "is corrupt")?;
     refused(sql(to, "USE shop"), "1049")?;
     shell.run("rm all/segments/*-full")?;
-    refused(rutile("restore", to), "has lost")
+    refused(rutile("restore", to), "is missing")
 }
 
 #[test]
@@ -136,7 +136,7 @@ fn what_is_interrupted_goes_on() -> Result<()> {
         db.kill()?;
         db.spawn()?;
         if kind == "restore" {
-            // It has no need of these any more.
+            // Corrupt a file that is already restored, to prove that it is not read again.
             shell.run(
                 "dd if=/dev/zero of=$(ls -tr big/data/*/* | sed -n 1p) bs=1k seek=100 count=1 conv=notrunc",
             )?;
@@ -147,7 +147,7 @@ fn what_is_interrupted_goes_on() -> Result<()> {
     Ok(())
 }
 
-/// All that a database has, in one snapshot.
+/// Summarizes the whole database in one snapshot.
 const SUMS: &str =
     "SELECT SUM(balance), SUM(balance * id) FROM account; SELECT COUNT(*), SUM(amount) FROM transfer";
 
@@ -177,7 +177,7 @@ fn any_moment_of_a_bank_comes_back_whatever_fails() -> Result<()> {
             let first = threads.spawn(|| {
                 bank(&format!("BACKUP DATABASE bank TO '{url}' CONTINUOUS RATE_LIMIT = 1 MB/SECOND"))
             });
-            until("it is under way", || Ok(!bank("SHOW BACKUPS WHERE Percent > 0")?.is_empty()))?;
+            until("the backup is running", || Ok(!bank("SHOW BACKUPS WHERE Percent > 0")?.is_empty()))?;
             bucket.disappear();
             all.kv.iter_mut().try_for_each(|store| store.restart())?;
             bucket.appear()?;
@@ -191,10 +191,10 @@ fn any_moment_of_a_bank_comes_back_whatever_fails() -> Result<()> {
                     4 => {
                         all.kv[1].restart()?;
                         all.sql[1..].iter_mut().try_for_each(|server| server.restart())?;
-                        until("it is told", || Ok(bank("SHOW BACKUPS")?.contains("cannot be used")))?;
+                        until("the error is reported", || Ok(bank("SHOW BACKUPS")?.contains("cannot be used")))?;
                         bucket.appear()?;
                     }
-                    // Long enough for the stores to answer from their journals.
+                    // Wait long enough for the stores to serve changes from their change journals.
                     _ => std::thread::sleep(Duration::from_secs(5)),
                 }
                 std::thread::sleep(Duration::from_millis(rand::random_range(1000..2000)));
@@ -207,7 +207,7 @@ fn any_moment_of_a_bank_comes_back_whatever_fails() -> Result<()> {
         done
     })?;
     let last = &moments[moments.len() - 1].0;
-    until("the log has it all", || {
+    until("the log has caught up", || {
         Ok(!bank(&format!("SHOW BACKUPS WHERE State = 'continuous' AND Until_UTC > '{last}'"))?.is_empty())
     })?;
     for (at, (time, sums)) in moments.iter().enumerate() {
@@ -222,13 +222,14 @@ fn any_moment_of_a_bank_comes_back_whatever_fails() -> Result<()> {
     }
     refused(
         bank(&format!("RESTORE DATABASE bank AS later FROM '{url}' AS OF TIMESTAMP NOW() + INTERVAL 1 HOUR")),
-        "reaches from",
+        "does not include",
     )?;
-    has(&all.shell.run(&format!("rutile backup stop '{url}' --server 127.0.0.1:{port}"))?, "has ended")?;
+    has(&all.shell.run(&format!("rutile backup stop '{url}' --server 127.0.0.1:{port}"))?, "was stopped")?;
     has(&all.shell.run(&format!("rutile backup verify '{url}'"))?, "is good")
 }
 
-/// A millisecond just gone in which nothing was committed, and what the cluster itself says of it.
+/// Returns a recent millisecond in which nothing was committed, and the sums that the cluster reports as of
+/// then.
 fn moment(bank: &impl Fn(&str) -> Result<String>) -> Result<(String, String)> {
     loop {
         let time = bank("SELECT NOW(3) - INTERVAL 0.5 SECOND")?;

@@ -1,4 +1,5 @@
-//! The console in a real browser. `CONSOLE_PICTURES=folder` keeps pictures of it, after `CONSOLE_SECONDS` of work.
+//! Tests the console in a real browser. `CONSOLE_PICTURES=dir` saves screenshots after `CONSOLE_SECONDS` of
+//! load.
 
 use anyhow::Result;
 use rutile_tests::limiter::{Permit, Weight};

@@ -1,4 +1,4 @@
-//! `docker-compose.yml` and `Dockerfile`, as far as they can be checked without a container engine.
+//! Checks of `docker-compose.yml` and `Dockerfile` that need no container engine.
 
 use std::process::Command;
 
@@ -10,7 +10,7 @@ fn read(name: &str) -> Result<String> {
     std::fs::read_to_string(&path).with_context(|| path.display().to_string())
 }
 
-/// Every role's command line is one that this binary takes.
+/// The binary accepts the command line of every service.
 #[test]
 fn the_commands_of_the_compose_file_are_understood() -> Result<()> {
     let compose = read("docker-compose.yml")?;
@@ -27,12 +27,12 @@ fn the_commands_of_the_compose_file_are_understood() -> Result<()> {
         ensure!(printed.contains("addr"), "{command}: {printed}");
     }
     for name in ["pd1", "pd2", "pd3", "kv1", "kv2", "kv3"] {
-        ensure!(compose.contains(&format!("volumes: [\"{name}:")), "{name} keeps no data");
+        ensure!(compose.contains(&format!("volumes: [\"{name}:")), "{name} has no volume");
     }
     Ok(())
 }
 
-/// What the image starts by default is understood, and its ports are the documented ones.
+/// The image's default command is valid, and it exposes the documented ports.
 #[test]
 fn the_image_starts_the_playground() -> Result<()> {
     let image = read("Dockerfile")?;

@@ -1,4 +1,4 @@
-//! What is in `deploy/`.
+//! Checks the manifests, dashboard and alerts in `deploy/`.
 
 use anyhow::{Result, ensure};
 

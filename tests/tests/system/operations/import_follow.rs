@@ -1,4 +1,4 @@
-//! Moving in from a running MariaDB, and from a MySQL given as `MYSQL_PEER=127.0.0.1:port`.
+//! Live migration from a running MariaDB, and from a MySQL server given as `MYSQL_PEER=127.0.0.1:port`.
 
 use anyhow::{Result, ensure};
 use rutile_tests::limiter::{Permit, Weight};
@@ -38,10 +38,10 @@ fn moves_in(shell: &Shell, from: u16) -> Result<()> {
     db.stop()?;
     db.spawn()?;
     sql(from, "INSERT INTO moving.parent VALUES (99)")?;
-    until("it goes on", || Ok(sql(to, "SELECT MAX(id) FROM moving.parent")? == "99"))?;
+    until("replication resumes", || Ok(sql(to, "SELECT MAX(id) FROM moving.parent")? == "99"))?;
     drop(load);
     let (is_well, said) = switch(following)?;
-    ensure!(is_well && said.contains("applications may use"), "{said}");
+    ensure!(is_well && said.contains("applications can now use"), "{said}");
     let all =
         "USE moving; SELECT * FROM sbtest1 ORDER BY id; SELECT * FROM child ORDER BY 1; SELECT * FROM seen";
     ensure!(sql(from, all)? == sql(to, all)?);
@@ -58,7 +58,7 @@ fn from_mariadb() -> Result<()> {
     let common = "--no-defaults --user=$(id -un) --datadir=$PWD/maria --innodb-log-file-size=8M";
     shell.run(&format!("mariadb-install-db {common} --auth-root-authentication-method=normal"))?;
     let _server = shell.aside(&format!("mariadbd {common} --socket=$PWD/sock --bind-address=127.0.0.1 --port={port} --log-bin=log --binlog-format=ROW 2>maria.log"))?;
-    until("MariaDB is there", || sql(port, "DO 1").map(|_| true))?;
+    until("MariaDB is up", || sql(port, "DO 1").map(|_| true))?;
     moves_in(&shell, port)
 }
 

@@ -1,4 +1,5 @@
-//! Machines with a placement driver, a store and a SQL server each, all with certificates; and a shell to work with them.
+//! A TLS-enabled test cluster in which each machine runs PD, a store and a SQL server, and a shell to operate
+//! it.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -9,10 +10,10 @@ use rutile_tests::process::Process;
 use rutile_tests::wait::until;
 use rutile_tests::{ports, process, tools};
 
-/// A folder, and `rutile` on the PATH.
+/// A temporary working directory for shell commands, with `rutile` on the PATH.
 pub struct Shell(tempfile::TempDir);
 
-/// A command that runs aside; killed when dropped.
+/// A background command that is killed on drop.
 pub struct Aside(pub Child);
 
 impl Drop for Aside {
@@ -46,7 +47,7 @@ impl Shell {
         Ok(command)
     }
 
-    /// What it prints; a failure is an error.
+    /// Runs a command line and returns its output. Fails if the command does.
     pub fn run(&self, line: &str) -> Result<String> {
         Ok(tools::run(&mut self.command(line)?)?.trim_end().to_owned())
     }
@@ -65,7 +66,7 @@ pub fn source(name: &str) -> PathBuf {
     tools::clients_dir().join("../..").join(name)
 }
 
-/// What the `mysql` client prints.
+/// Runs statements with the `mysql` client and returns its output.
 pub fn sql(port: u16, statements: &str) -> Result<String> {
     let options = [
         "--no-defaults",
@@ -79,10 +80,10 @@ pub fn sql(port: u16, statements: &str) -> Result<String> {
     Ok(tools::run(Command::new("mysql").args(options).args(["-e", statements]))?.trim_end().to_owned())
 }
 
-/// Something must fail, and print these words.
+/// Checks that a command failed and that its output contains `words`.
 pub fn refused(done: Result<String>, words: &str) -> Result<()> {
     match done {
-        Ok(printed) => bail!("not refused with \"{words}\": {printed}"),
+        Ok(printed) => bail!("did not fail with \"{words}\": {printed}"),
         Err(error) => {
             let all = format!("{error:#}");
             has(all.split_once(" ended with ").map_or(&all, |(_, printed)| printed), words)
@@ -95,7 +96,7 @@ pub fn has(text: &str, words: &str) -> Result<()> {
     Ok(())
 }
 
-/// `id` from 1 to `count`.
+/// Returns a derived table with a column `id` from 1 to `count`.
 pub fn numbers(count: u32) -> String {
     let hundreds = "WITH RECURSIVE r AS (SELECT 0 AS n UNION ALL SELECT n + 1 FROM r WHERE n < 499)";
     format!(
@@ -103,7 +104,7 @@ pub fn numbers(count: u32) -> String {
     )
 }
 
-/// A process of `rutile` with a line of arguments.
+/// Starts a `rutile` process with whitespace-separated arguments.
 pub fn start(shell: &Shell, name: &str, port: u16, line: &str) -> Result<Process> {
     Process::start(shell.dir(), name, port, line.split_whitespace().map(str::to_owned).collect())
 }
@@ -112,17 +113,17 @@ pub struct Machines {
     pub pd: Vec<Process>,
     pub kv: Vec<Process>,
     pub sql: Vec<Process>,
-    /// Of each machine: between placement drivers, the store's status, the console.
+    /// Per machine: the PD peer port, the store's status port and the console port.
     pub other_ports: Vec<[u16; 3]>,
-    /// As `--pd` takes them.
+    /// PD endpoints in the format of `--pd`.
     pub drivers: String,
-    /// Has the folders `authority`, `node`, `admin` and `client`.
+    /// Shell whose directory contains the certificates `authority`, `node`, `admin` and `client`.
     pub shell: Shell,
     _permit: Permit,
 }
 
 impl Machines {
-    /// Garbage is collected within seconds.
+    /// Starts `count` machines with a GC life time of a few seconds.
     pub fn start(count: usize) -> Result<Machines> {
         let permit = Permit::acquire(Weight::Cluster);
         let shell = Shell::new()?;
@@ -178,7 +179,7 @@ impl Machines {
         Ok(machines)
     }
 
-    /// A command of an administrator.
+    /// Runs a `rutile` command with the admin certificate.
     pub fn admin(&self, command: &str) -> Result<String> {
         self.shell.run(&format!("rutile {command} --certs admin --pd {}", self.drivers))
     }

@@ -1,4 +1,4 @@
-//! Restarts, upgrades, replaced members, a lost majority.
+//! Rolling restarts, upgrades, member replacement and recovery from a lost majority.
 
 use anyhow::{Result, ensure};
 use rutile_proto::metapb;
@@ -22,7 +22,7 @@ async fn a_rolling_restart_costs_no_error_and_no_lock() -> Result<()> {
     sql(port, "CREATE DATABASE sbtest; CREATE TABLE sbtest.held (id INT PRIMARY KEY) SELECT 1 AS id")?;
     let mut holder = rutile_tests::process::connect(port, "sbtest").await?;
     holder.query_drop("BEGIN; SELECT * FROM held FOR UPDATE").await?;
-    // Rows so many that no two transactions deadlock; any error ends it.
+    // Use enough rows that no two transactions deadlock. Any error stops sysbench.
     let sysbench = format!(
         "sysbench oltp_read_write --mysql-host=127.0.0.1 --mysql-port={port} --mysql-user=root --rand-type=uniform --table-size=20000 --mysql-ignore-errors=1"
     );
@@ -38,7 +38,7 @@ async fn a_rolling_restart_costs_no_error_and_no_lock() -> Result<()> {
             process.stop()?;
             process.restart()?;
         }
-        has(&all.kv[n].log(), "leaders are handed over left=0")?;
+        has(&all.kv[n].log(), "leader transfer finished remaining=0")?;
         refused(sql(port, "SELECT * FROM sbtest.held FOR UPDATE NOWAIT"), "3572")?;
     }
     holder.query_drop("DELETE FROM held; COMMIT").await?;
@@ -46,12 +46,12 @@ async fn a_rolling_restart_costs_no_error_and_no_lock() -> Result<()> {
     Ok(())
 }
 
-/// Starts a lost machine's placement driver anew.
+/// Replaces a lost machine's PD member with an empty one.
 fn replace_driver(all: &mut Machines, n: usize) -> Result<()> {
     all.shell.run(&format!("rm -rf pd{n}"))?;
     all.pd[n].args.push("--replace".to_owned());
     all.pd[n].restart()?;
-    until("it has the state", || Ok(all.pd[n].log().contains("took a snapshot")))
+    until("it has the state", || Ok(all.pd[n].log().contains("installed a snapshot")))
 }
 
 #[test]
@@ -62,7 +62,7 @@ fn all_placement_drivers_are_replaced_in_turn() -> Result<()> {
         all.pd[n].kill();
         all.shell.run(&format!("rm -rf pd{n}"))?;
         ensure!(all.pd[n].restart().is_err(), "a member comes back without its votes");
-        // At another address.
+        // The replacement uses another address.
         let ([old, ..], [new]) = (all.other_ports[n], ports::free()?);
         for arg in all.pd[n..].iter_mut().flat_map(|member| &mut member.args) {
             *arg = arg.replace(&format!(":{old}"), &format!(":{new}"));
@@ -78,7 +78,7 @@ fn all_placement_drivers_are_replaced_in_turn() -> Result<()> {
 fn one_machine_of_three_is_enough_to_recover() -> Result<()> {
     let mut all = Machines::start(3)?;
     let port = all.sql[0].port;
-    // So that the survivor has taken part in every write.
+    // With only two stores up, the survivor takes part in every write.
     all.kv[2].kill();
     sql(port, &format!("source {}", source("tests/releases/shop.sql").display()))?;
     let recover = "rutile recover --pd-dir pd0 --kv-dir kv0";
@@ -96,7 +96,7 @@ fn one_machine_of_three_is_enough_to_recover() -> Result<()> {
     );
     ensure!(
         all.pd[1].restart().is_err() && all.kv[1].restart().is_err(),
-        "those who were given up come back"
+        "abandoned members must not rejoin"
     );
     for n in 1..3 {
         replace_driver(&mut all, n)?;
@@ -107,7 +107,7 @@ fn one_machine_of_three_is_enough_to_recover() -> Result<()> {
     all.pd[0].kill();
     all.kv[0].kill();
     until("the new ones serve", || Ok(sql(port, "SELECT COUNT(*) FROM shop.item")? == "2000"))?;
-    refused(all.admin("doctor"), "does not answer")
+    refused(all.admin("doctor"), "is unreachable")
 }
 
 #[test]

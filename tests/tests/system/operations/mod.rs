@@ -1,4 +1,4 @@
-//! What those do who run a cluster.
+//! End-to-end tests of operational tasks: backup, upgrade, security, migration and the console.
 
 mod backup;
 mod console;

@@ -1,4 +1,5 @@
-//! Nonsense at every port: no crash, no growth, no entry. `PORT_FUZZ_SECONDS` says for how long.
+//! Fuzzes every port, checking for crashes, leaks and unauthorized logins. `PORT_FUZZ_SECONDS` sets the
+//! duration.
 
 use anyhow::{Context, Result, ensure};
 use rutile_tests::limiter::{Permit, Weight};
@@ -6,17 +7,17 @@ use rutile_tests::wait::until;
 
 use super::machines::{Machines, source, sql};
 
-/// For what a cluster at rest keeps in its memtables within an hour.
+/// Allows for what an idle cluster adds to its memtables in an hour.
 const GROWTH_KB_MAX: u64 = 64 << 10;
 const MORE_FILES_MAX: u64 = 30;
 
-/// Memory of its own in KB, and open files.
+/// Returns a process's anonymous memory in KB and its number of open files.
 fn size(pid: u32) -> Result<(u64, u64)> {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
     let kb = status
         .lines()
         .find_map(|line| line.strip_prefix("RssAnon:")?.trim_end_matches("kB").trim().parse().ok());
-    Ok((kb.context("it has ended")?, std::fs::read_dir(format!("/proc/{pid}/fd"))?.count() as u64))
+    Ok((kb.context("the process has exited")?, std::fs::read_dir(format!("/proc/{pid}/fd"))?.count() as u64))
 }
 
 #[test]
@@ -42,7 +43,7 @@ fn nonsense_at_every_port_does_no_harm() -> Result<()> {
     for (process, before) in talked_to.into_iter().zip(before) {
         let (kb, files) = before?;
         println!("{}: KB and files {:?}, then {:?}", process.name, (kb, files), size(process.pid())?);
-        until("it has not grown", || {
+        until("memory and open files are back within bounds", || {
             size(process.pid()).map(|now| now.0 < kb + GROWTH_KB_MAX && now.1 < files + MORE_FILES_MAX)
         })?;
         ensure!(!process.log().contains("panicked"), "{}", all.shell.run("grep -A3 -m3 panicked *.log")?);
@@ -54,7 +55,7 @@ fn nonsense_at_every_port_does_no_harm() -> Result<()> {
             .filter(|line| line.contains("login") && line.contains("\"error\":0"))
             .count()
             == 1,
-        "somebody has logged in"
+        "the fuzzer logged in"
     );
     ensure!(
         all.shell.run(&format!(

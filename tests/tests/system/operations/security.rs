@@ -1,10 +1,11 @@
-//! Nobody gets in.
+//! TLS, certificate roles and the audit log.
 
 use anyhow::{Result, ensure};
 
 use super::machines::{Machines, Shell, has, refused, sql};
 
-/// The head and body of an answer; `who`: the folder of a certificate, if any.
+/// Returns the headers and body of a response. `cert_dir` is the client certificate's directory, or empty for
+/// none.
 fn curl(shell: &Shell, who: &str, port: u16, path: &str) -> Result<String> {
     let certificate =
         if who.is_empty() { String::new() } else { format!("--cert {who}/tls.crt --key {who}/tls.key") };
@@ -85,7 +86,7 @@ fn certificates_that_are_expired_wrong_or_foreign_are_refused_and_new_ones_taken
     shell.run("rutile cert node expired 127.0.0.1 --days 0; rutile cert ca other; rutile cert node foreign 127.0.0.1 --ca other; sleep 1.1")?;
     has(&curl(shell, "admin", kv, "/vitals")?, "now_ms")?;
     for who in ["expired", "foreign"] {
-        ensure!(curl(shell, who, kv, "/vitals").is_err(), "{who} gets in");
+        ensure!(curl(shell, who, kv, "/vitals").is_err(), "{who} was accepted");
     }
     refused(shell.run("timeout 20 rutile kv --certs expired"), "expired")?;
     refused(shell.run(&format!("rutile ctl --certs foreign --pd {} tso", all.drivers)), "UnknownIssuer")?;
@@ -97,7 +98,7 @@ fn certificates_that_are_expired_wrong_or_foreign_are_refused_and_new_ones_taken
     shell.run("rutile cert node node 127.0.0.1 localhost --days 3")?;
     shell.run(&by_name)?;
     shell.run(&format!("mysql --no-defaults -h localhost --protocol tcp -P {} -u root --ssl-ca authority/ca.crt --ssl-verify-server-cert -e 'DO 1'", all.sql[0].port))?;
-    refused(all.admin("doctor"), "days left")
+    refused(all.admin("doctor"), "or its CA expires in")
 }
 
 #[test]

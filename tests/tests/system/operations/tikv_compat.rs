@@ -1,5 +1,8 @@
-//! The SQL layer on a strict stand-in for TiKV and PD: our own, behind proxies that behave as those do where they differ. Streams get their headers
-//! with their first answer, versions are checked, stores say TiKV's version, and whatever is Rutile's own ends the call and fails the test.
+//! Runs the SQL layer against a strict stand-in for TiKV and its PD: Rutile's own servers behind proxies that
+//! imitate the differences.
+//!
+//! Streams send their headers with the first response, versions are checked, and stores report TiKV's
+//! version. Any Rutile-specific request aborts the call and fails the test.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -29,10 +32,10 @@ use tower::ServiceExt;
 use super::machines::{Shell, has, numbers, refused, source, sql, start};
 
 static OFFENCES: Mutex<Vec<String>> = Mutex::new(Vec::new());
-/// Stores of a real cluster are not next door.
+/// Simulates the network latency of a real cluster.
 const STATUS_DELAY: Duration = Duration::from_millis(200);
 
-/// A request as it is passed on.
+/// Validates a request, and returns the message to forward.
 async fn judge(method: &str, message: Bytes) -> Result<Vec<u8>> {
     match method {
         "Bootstrap" | "PutStore" => {

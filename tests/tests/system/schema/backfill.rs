@@ -1,4 +1,4 @@
-//! Indexes of tables of many regions: who fills them in, and how fast.
+//! Index backfill on tables with many regions: distribution across servers, rate limits and failover.
 
 use rutile_tests::cluster::Cluster;
 use rutile_tests::limiter::{Permit, Weight};
@@ -9,7 +9,7 @@ use super::*;
 
 const ROWS: u64 = 40_000;
 
-/// Two SQL servers, and a connection to each.
+/// Starts two SQL servers with a populated table, and returns a connection to each.
 async fn filled() -> Result<(Cluster, Conn, Conn)> {
     let small = "region-size-max = '256KiB'\nregion-split-size = '128KiB'\nsplit-check-diff = '32KiB'\n";
     let mut cluster = Cluster::start_configured(small)?;
@@ -34,8 +34,8 @@ async fn all_servers_fill_an_index_in() -> Result<()> {
     let (cluster, mut conn, _) = filled().await?;
     conn.query_drop("ALTER TABLE t ADD INDEX k (k)").await?;
     conn.query_drop("ALTER TABLE t ADD UNIQUE u (k, twice)").await?;
-    ensure!(cluster.sql[1].log().contains("has filled in its share"), "{}", cluster.sql[1].log());
-    // The first row and the last.
+    ensure!(cluster.sql[1].log().contains("backfill subtask finished"), "{}", cluster.sql[1].log());
+    // The first and last rows have the same value.
     let refused =
         conn.query_drop("ALTER TABLE t ADD UNIQUE twice (twice)").await.err().context("no duplicate")?;
     ensure!(refused.to_string().contains("Duplicate entry '0'"), "{refused}");
@@ -50,7 +50,8 @@ async fn all_servers_fill_an_index_in() -> Result<()> {
     Ok(conn.query_drop("ADMIN CHECK TABLE t").await?)
 }
 
-/// An ALTER of the first server that does so many rows a second from its beginning. Answers its job, too.
+/// Starts an ALTER on the first server, rate-limited from the beginning. Returns the job id and the
+/// statement's task.
 async fn slowly(
     cluster: &Cluster,
     conn: &mut Conn,
@@ -70,7 +71,8 @@ async fn limit(conn: &mut Conn, job: u64, rows_per_s: u64) -> Result<()> {
     Ok(conn.query_drop(format!("ADMIN ALTER DDL JOBS {job} MAX_ROWS_PER_SECOND = {rows_per_s}")).await?)
 }
 
-/// A job is held to few rows a second, and stays so when its server is killed after so many rows; the next one has what was finished.
+/// Kills the owner of a rate-limited job after `rows_before` rows. The new owner keeps the limit and resumes
+/// from the checkpoint.
 async fn goes_on_where_it_was(change: &'static str, rows_per_s: u64, rows_before: u64) -> Result<()> {
     let (cluster, _, mut conn) = filled().await?;
     let (id, _) = slowly(&cluster, &mut conn, change, rows_per_s).await?;
@@ -79,13 +81,13 @@ async fn goes_on_where_it_was(change: &'static str, rows_per_s: u64, rows_before
     }
     limit(&mut conn, id, 1).await?;
     cluster.sql[0].kill();
-    // What was not finished is done again.
+    // Unfinished work is redone.
     let (mut rows, begun) = (ROWS, Instant::now());
     while rows >= rows_before {
-        ensure!(begun.elapsed() < Duration::from_secs(60), "nobody takes the job over");
+        ensure!(begun.elapsed() < Duration::from_secs(60), "no server took over the job");
         rows = new_job(&mut conn).await?.rows;
     }
-    ensure!(rows > 500, "it has begun anew: {rows} rows");
+    ensure!(rows > 500, "the job restarted: {rows} rows");
     limit(&mut conn, id, 0).await?;
     wait_until(&mut conn, "SELECT COUNT(*) FROM information_schema.statistics WHERE index_name = 'k'", 1)
         .await?;
@@ -98,13 +100,15 @@ async fn the_speed_of_a_job_is_changed_while_it_runs() -> Result<()> {
     goes_on_where_it_was("ALTER TABLE t ADD INDEX k (k)", 1500, 6000).await
 }
 
-/// All rows of a unique index are read at one timestamp, up to which garbage collection has come by then.
+/// A unique index backfill reads all rows at one timestamp, which the GC safe point has reached by the time
+/// of the failover.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_job_older_than_the_life_time_of_versions_does_not_begin_anew() -> Result<()> {
     goes_on_where_it_was("ALTER TABLE t ADD UNIQUE k (k)", 5000, 30_000).await
 }
 
-/// The only store is away for longer than any request is repeated. A job waits for it; a table that was closed to be dropped opens again.
+/// The only store is down for longer than requests are retried. A job waits for it, and a table that was
+/// locked for a failed DROP becomes usable again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn changes_outlast_an_outage_of_the_stores() -> Result<()> {
     let (mut cluster, mut dropper, mut conn) = filled().await?;
@@ -119,7 +123,7 @@ async fn changes_outlast_an_outage_of_the_stores() -> Result<()> {
     wait_until(&mut holder, waits, 1).await?;
     cluster.stores[0].kill();
     ensure!(dropping.await?.is_err(), "the table is dropped");
-    let waits = "SELECT COUNT(*) FROM information_schema.processlist WHERE state LIKE '%to be tried again%'";
+    let waits = "SELECT COUNT(*) FROM information_schema.processlist WHERE state LIKE '%will retry%'";
     until_async("the job waits for a retry", async || Ok(holder.query_first(waits).await? == Some(1)))
         .await?;
     cluster.stores[0].restart()?;

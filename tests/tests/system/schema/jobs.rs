@@ -1,10 +1,10 @@
-//! Jobs: who sees them, stops them, and goes on with them.
+//! DDL jobs: visibility, pause, cancellation and failover.
 
 use rutile_tests::limiter::{Permit, Weight};
 
 use super::*;
 
-/// A line of ADMIN SHOW DDL JOBS.
+/// A row of ADMIN SHOW DDL JOBS.
 #[derive(Debug, Clone)]
 pub struct Job {
     pub id: u64,
@@ -35,7 +35,7 @@ async fn running_job(conn: &mut Conn) -> Result<Option<Job>> {
     Ok(jobs(conn, "STATE = 'running'").await?.into_iter().next())
 }
 
-/// The job of an ALTER that was sent a moment ago.
+/// Waits for the job of an ALTER that was just sent.
 pub async fn new_job(conn: &mut Conn) -> Result<Job> {
     let begun = Instant::now();
     loop {
@@ -47,7 +47,7 @@ pub async fn new_job(conn: &mut Conn) -> Result<Job> {
     }
 }
 
-/// The server that adds an index is killed while it waits for a transaction: another one goes on with the change.
+/// The job owner is killed while its ADD INDEX waits for a transaction. Another server takes over.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_change_whose_server_is_gone_goes_on() -> Result<()> {
     let _permit = Permit::acquire(Weight::TimingSensitive);
@@ -69,16 +69,16 @@ async fn a_change_whose_server_is_gone_goes_on() -> Result<()> {
     ensure!(job.schema_state == "delete only", "{job:?}");
     drop(second);
     ensure!(change.await?.is_err(), "the server was killed");
-    // Whoever has the job now heeds what is asked of it.
+    // The new owner handles control requests.
     let begun = Instant::now();
     conn.query_drop(format!("ADMIN PAUSE DDL JOBS {}", job.id)).await?;
     while jobs(&mut conn, "STATE = 'paused'").await?.is_empty() {
-        ensure!(begun.elapsed() < Duration::from_secs(6), "nobody takes the job over");
+        ensure!(begun.elapsed() < Duration::from_secs(6), "no server took over the job");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     conn.query_drop(format!("ADMIN RESUME DDL JOBS {}", job.id)).await?;
     conn.query_drop("COMMIT").await?;
-    // Once the lease of the dead server is over.
+    // The index becomes public after the dead server's schema lease expires.
     let there =
         "SELECT COUNT(*) FROM information_schema.statistics WHERE table_name = 't' AND index_name = 'k'";
     wait_until(&mut conn, there, 1).await?;
@@ -87,8 +87,8 @@ async fn a_change_whose_server_is_gone_goes_on() -> Result<()> {
     db.stop()
 }
 
-/// One client has a table's rows copied and another adds an index, while a third writes and sees how far the copy is. Then the server
-/// that does it is killed: the next one goes on.
+/// One client rebuilds a table and another adds an index, while a third writes and watches the progress. The
+/// job owner is then killed, and another server takes over.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn changes_are_carried_on_by_another_server() -> Result<()> {
     let _permit = Permit::acquire(Weight::CpuHeavy);
@@ -99,7 +99,7 @@ async fn changes_are_carried_on_by_another_server() -> Result<()> {
     let rows: Vec<String> = (0..4000).map(|i| format!("({i}, REPEAT('x', 90))")).collect();
     conn.query_drop(format!("INSERT INTO s.t (k, pad) VALUES {}", rows.join(","))).await?;
     for round in 0.. {
-        // Twice as many rows, until one sees them being copied.
+        // Double the rows until the copy is slow enough to observe.
         conn.query_drop("INSERT INTO s.t (k, pad) SELECT k, pad FROM s.t").await?;
         conn.query_drop(format!("CREATE TABLE s.c{round} LIKE s.t")).await?;
         conn.query_drop(format!("INSERT INTO s.c{round} SELECT * FROM s.t WHERE k >= 0")).await?;
@@ -122,7 +122,7 @@ async fn changes_are_carried_on_by_another_server() -> Result<()> {
         };
         ensure!(copy.table == format!("c{round}") && copy.state == "running" && copy.rows > 0, "{copy:?}");
         ensure!(copy.schema_state == "write reorganization" && copy.percent.is_some(), "{copy:?}");
-        // Where this is when its server ends is left to chance.
+        // The state of this job when its server dies is not deterministic.
         let adding = change(format!("ALTER TABLE s.t ADD INDEX k{round} (k)")).await?;
         while !adding.is_finished() && jobs(&mut conn, "STATE = 'running'").await?.len() < 2 {
             conn.query_drop("INSERT INTO s.t (k) VALUES (-1)").await?;
@@ -136,7 +136,7 @@ async fn changes_are_carried_on_by_another_server() -> Result<()> {
             if left.is_empty() {
                 break;
             }
-            ensure!(begun.elapsed() < Duration::from_secs(90), "nobody goes on with {left:?}");
+            ensure!(begun.elapsed() < Duration::from_secs(90), "no server resumed {left:?}");
             conn.query_drop("INSERT INTO s.t (k) VALUES (-2)").await?;
             conn.query_drop("DELETE FROM s.t WHERE k = -1 LIMIT 1").await?;
             tokio::time::sleep(Duration::from_millis(50)).await;
@@ -152,12 +152,12 @@ async fn changes_are_carried_on_by_another_server() -> Result<()> {
         if was_cut_off {
             break;
         }
-        ensure!(round < 8, "the copy is too fast to be cut off");
+        ensure!(round < 8, "the copy is too fast to interrupt");
     }
     db.stop()
 }
 
-/// An entry that is missing, one too many, and one of another row.
+/// Injects a missing index entry, an extra one, and one that points to another row.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn admin_check_finds_faults() -> Result<()> {
     let mut db = Playground::start()?;
@@ -203,14 +203,15 @@ async fn admin_check_finds_faults() -> Result<()> {
     db.stop()
 }
 
-/// The id under which a new table's rows are stored.
+/// Returns the id of a newly created table.
 async fn table_id(conn: &mut Conn, table: &str) -> Result<Option<i64>> {
     let filter = format!("ADMIN SHOW DDL JOBS WHERE TABLE_NAME = '{table}' AND JOB_TYPE = 'create table'");
     let row: Option<mysql_async::Row> = conn.query_first(filter).await?;
     Ok(row.and_then(|row| row.get("TABLE_ID")))
 }
 
-/// A job is paused, goes on and is cancelled; whoever waits for it is told, and the table is as it was.
+/// A job is paused and resumed, and another is cancelled. The waiting client gets an error and the table is
+/// unchanged.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_change_is_paused_and_cancelled() -> Result<()> {
     let mut db = Playground::start()?;
@@ -242,7 +243,7 @@ async fn a_change_is_paused_and_cancelled() -> Result<()> {
     let over = conn.query_drop(format!("ADMIN CANCEL DDL JOBS {}", job.id)).await;
     ensure!(matches!(&over, Err(mysql_async::Error::Server(e)) if e.code == 8225), "{over:?}");
     conn.query_drop("ALTER TABLE s.t DROP COLUMN c, DROP INDEX k").await?;
-    // The same again, and given up: by ADMIN CANCEL, and by KILL.
+    // Run the same ALTER again and cancel it, once with ADMIN CANCEL and once with KILL.
     for by_kill in [false, true] {
         holder.query_drop("BEGIN").await?;
         holder.query_drop("UPDATE s.t SET k = k + 1").await?;
@@ -254,7 +255,7 @@ async fn a_change_is_paused_and_cancelled() -> Result<()> {
         let wanted = if by_kill {
             let id = "SELECT id FROM information_schema.processlist WHERE info LIKE 'ALTER TABLE%'";
             let id: Option<u64> = conn.query_first(id).await?;
-            conn.query_drop(format!("KILL QUERY {}", id.context("nobody alters")?)).await?;
+            conn.query_drop(format!("KILL QUERY {}", id.context("no ALTER is running")?)).await?;
             1317
         } else {
             let job = new_job(&mut conn).await?;
@@ -271,7 +272,7 @@ async fn a_change_is_paused_and_cancelled() -> Result<()> {
     db.stop()
 }
 
-/// The client of a change goes away, and the change goes on.
+/// A job continues after its client disconnects.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_change_outlives_its_client() -> Result<()> {
     let mut db = Playground::start()?;
@@ -295,7 +296,7 @@ async fn a_change_outlives_its_client() -> Result<()> {
     db.stop()
 }
 
-/// An ALTER that waits for another one on its table is seen, and can be given up.
+/// An ALTER that is queued behind another on the same table is listed and can be cancelled.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn changes_of_one_table_queue_up() -> Result<()> {
     let mut db = Playground::start()?;

@@ -1,4 +1,5 @@
-//! How a copy learns what was written to its table: from the stores' journals, or from all versions.
+//! Incremental scans, with which a table rebuild finds concurrent writes: from the stores' change journals,
+//! or from all MVCC versions.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +16,7 @@ fn key(number: u32) -> Vec<u8> {
     format!("k{number:05}").into_bytes()
 }
 
-/// Puts, removes and only locks some keys. Answers those that have changed.
+/// Randomly puts, deletes or only locks some keys. Returns the keys that changed.
 async fn write_some(client: &Client, rng: &mut StdRng) -> Result<BTreeSet<Vec<u8>>> {
     let count = [0, 3, 1500][rng.random_range(0..3)];
     let keys: BTreeSet<_> = (0..count).map(|_| key(rng.random_range(0..KEYS))).collect();
@@ -37,7 +38,7 @@ async fn the_changes_between_two_moments_are_those_that_were_made() -> Result<()
     let cluster = Cluster::with_stores(1)?;
     let client = Client::connect(&[format!("127.0.0.1:{}", cluster.pds[0].port)]).await?;
     let mut rng = StdRng::seed_from_u64(1);
-    // What has changed up to each moment, from the one before.
+    // Each timestamp, with the keys that changed since the previous one.
     let mut moments: Vec<(Timestamp, BTreeSet<Vec<u8>>)> = vec![(client.timestamp().await?, BTreeSet::new())];
     for round in 1..60_usize {
         let changed = write_some(&client, &mut rng).await?;

@@ -1,4 +1,4 @@
-//! Schema changes while others write: no row is lost, and no index misses one.
+//! Online schema changes with concurrent writes: no row is lost, and no index misses a row.
 
 mod backfill;
 mod jobs;
@@ -18,7 +18,7 @@ use rutile_tests::limiter::{Permit, Weight};
 use rutile_tests::process::{Playground, SqlServer};
 use tikv_client::TransactionClient;
 
-/// Waits until a query's first cell is this.
+/// Waits until the first cell of a query's result equals `expected`.
 async fn wait_until(conn: &mut Conn, query: &str, wanted: i64) -> Result<()> {
     let begun = Instant::now();
     loop {
@@ -31,7 +31,7 @@ async fn wait_until(conn: &mut Conn, query: &str, wanted: i64) -> Result<()> {
     }
 }
 
-/// Compares an index with the rows it is of, as of one moment.
+/// Compares an index with its table's rows in one snapshot.
 async fn check_index(conn: &mut Conn, table: &str, index: &str, column: &str) -> Result<()> {
     let sums = format!(
         "SELECT COUNT({column}), CAST(SUM({column}) AS SIGNED), CAST(SUM(id) AS SIGNED) FROM {table}"
@@ -49,10 +49,11 @@ async fn check_index(conn: &mut Conn, table: &str, index: &str, column: &str) ->
     Ok(())
 }
 
-/// The state of the change that waits: what the processlist says of it.
+/// Counts the running ALTER TABLE statements in the process list.
 const WAITING: &str = "SELECT COUNT(*) FROM information_schema.processlist WHERE info LIKE 'ALTER TABLE%'";
 
-/// A transaction that was open before the index was begun commits its rows, and they are in the index, whichever server it ran on.
+/// A transaction that was open before ADD INDEX started commits its rows, and they end up in the index,
+/// whichever server it ran on.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_index_waits_for_transactions_that_do_not_know_it() -> Result<()> {
     let mut db = Playground::start()?;
@@ -67,7 +68,7 @@ async fn an_index_waits_for_transactions_that_do_not_know_it() -> Result<()> {
         let mut writer = rutile_tests::process::connect(server, "s").await?;
         writer.query_drop("BEGIN").await?;
         writer.query_drop(format!("INSERT INTO t VALUES ({first}, {first}, {first})")).await?;
-        // Somebody who works on other tables is not waited for.
+        // A transaction on other tables does not block the change.
         let mut idle = rutile_tests::process::connect(server, "s").await?;
         idle.query_drop("BEGIN").await?;
         idle.query_drop(format!("INSERT INTO other VALUES ({first})")).await?;
@@ -91,7 +92,8 @@ async fn an_index_waits_for_transactions_that_do_not_know_it() -> Result<()> {
     db.stop()
 }
 
-/// What was created through one server is there on every other, in whatever way it is asked for first.
+/// An object created through one server is immediately visible on the others, whichever kind of statement
+/// uses it first.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_one_server_creates_another_can_use_at_once() -> Result<()> {
     let mut db = Playground::start()?;
@@ -126,7 +128,7 @@ async fn what_one_server_creates_another_can_use_at_once() -> Result<()> {
     db.stop()
 }
 
-/// Writers on two servers go on while indexes come and go.
+/// Writers on two servers keep running while indexes are added and dropped.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn indexes_added_under_load_have_every_row() -> Result<()> {
     let _permit = Permit::acquire(Weight::CpuHeavy);
@@ -160,14 +162,14 @@ async fn indexes_added_under_load_have_every_row() -> Result<()> {
     for writer in writers {
         written += writer.await??;
     }
-    ensure!(written > 0, "nobody wrote");
+    ensure!(written > 0, "no writer made progress");
     check_index(&mut conn, "s.t", "plain", "k").await?;
     check_index(&mut conn, "s.t", "single", "v").await?;
     drop(second);
     db.stop()
 }
 
-/// Inserts, changes and deletes rows until told to stop; v stays unique.
+/// Inserts, updates and deletes rows until stopped, keeping `v` unique.
 async fn write(conn: &mut Conn, number: u64, stop: &AtomicBool, next: &AtomicU64) -> Result<u64> {
     let mut done = 0;
     while !stop.load(Ordering::Relaxed) {
@@ -186,7 +188,7 @@ async fn write(conn: &mut Conn, number: u64, stop: &AtomicBool, next: &AtomicU64
         for statement in statements {
             match conn.query_drop(&statement).await {
                 Ok(()) => {}
-                // Deadlocks and lost conflicts end the transaction.
+                // Deadlocks, write conflicts and schema changes abort the transaction.
                 Err(mysql_async::Error::Server(e)) if matches!(e.code, 1213 | 9007 | 8028) => {
                     conn.query_drop("ROLLBACK").await?;
                     break;
@@ -199,7 +201,8 @@ async fn write(conn: &mut Conn, number: u64, stop: &AtomicBool, next: &AtomicU64
     Ok(done)
 }
 
-/// A table that looks empty gets a primary key while others insert: every row that was acknowledged is there.
+/// A primary key is added to an apparently empty table during concurrent inserts. Every acknowledged row
+/// survives.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_is_inserted_while_an_empty_table_changes_is_kept() -> Result<()> {
     let mut db = Playground::start()?;
@@ -219,7 +222,7 @@ async fn what_is_inserted_while_an_empty_table_changes_is_kept() -> Result<()> {
             Ok::<_, mysql_async::Error>(())
         });
         match conn.query_drop(format!("ALTER TABLE s.t{round} ADD PRIMARY KEY (id)")).await {
-            // It came late and found rows.
+            // The ALTER may fail if it finds rows.
             Ok(()) | Err(mysql_async::Error::Server(_)) => {}
             Err(error) => return Err(error.into()),
         }
@@ -230,7 +233,8 @@ async fn what_is_inserted_while_an_empty_table_changes_is_kept() -> Result<()> {
     db.stop()
 }
 
-/// Rows that a transaction reports as committed are not gone with a table that was emptied or dropped meanwhile.
+/// TRUNCATE and DROP wait for the transactions that use the table, so that no commit goes to a table that no
+/// longer exists.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_table_ends_after_the_transactions_that_use_it() -> Result<()> {
     let mut db = Playground::start()?;
@@ -249,13 +253,13 @@ async fn a_table_ends_after_the_transactions_that_use_it() -> Result<()> {
             let waiting = "SELECT COUNT(*) FROM information_schema.processlist WHERE state LIKE 'waiting for %' AND (info LIKE 'TRUNC%' OR info LIKE 'DROP%')";
             wait_until(&mut conn, waiting, 1).await?;
             ensure!(!change.is_finished(), "{ending} did not wait for the transaction");
-            // Who has the table already goes on; who comes now waits for the change.
+            // A transaction that holds the metadata lock continues. A new statement waits for the DDL.
             writer.query_drop("INSERT INTO s.t VALUES (2)").await?;
             let mut late = rutile_tests::process::connect(server, "").await?;
             let late = tokio::spawn(async move { late.query_drop("INSERT INTO s.t VALUES (3)").await });
             writer.query_drop("COMMIT").await?;
             change.await?.with_context(|| ending.to_owned())?;
-            // A server that has not heard of the change yet may insert before it.
+            // A server that has not loaded the change yet may insert before it.
             let late = late.await?;
             match ending {
                 "TRUNCATE s.t" => {
@@ -275,7 +279,7 @@ async fn a_table_ends_after_the_transactions_that_use_it() -> Result<()> {
     db.stop()
 }
 
-/// Another server that rewrites a row keeps the value of a column that was added a moment ago.
+/// A server that rewrites a row preserves the value of a column that another server has just added.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_column_keeps_its_values_on_every_server() -> Result<()> {
     let mut db = Playground::start()?;
@@ -310,7 +314,7 @@ async fn a_new_column_keeps_its_values_on_every_server() -> Result<()> {
     db.stop()
 }
 
-/// A statement that is planned for long holds up no change of tables that it does not name.
+/// A statement with a long planning time does not block DDL on tables that it does not use.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn planning_holds_up_no_change_of_other_tables() -> Result<()> {
     let mut db = Playground::start()?;
@@ -345,7 +349,8 @@ async fn planning_holds_up_no_change_of_other_tables() -> Result<()> {
     db.stop()
 }
 
-/// A transaction does not take a table for empty whose rows were stored anew after the moment that it reads.
+/// A table that was created or rebuilt after a transaction's snapshot is reported as changed instead of
+/// appearing empty.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_old_snapshot_does_not_see_a_new_table() -> Result<()> {
     let mut db = Playground::start()?;
@@ -373,7 +378,8 @@ async fn an_old_snapshot_does_not_see_a_new_table() -> Result<()> {
     db.stop()
 }
 
-/// Writes to rows below `rows` until told to stop: changes, swaps, removals and new ones. Answers how many statements were carried out.
+/// Updates, deletes and inserts rows with ids below `rows` until stopped. Returns the number of successful
+/// statements.
 async fn disturb(mut conn: Conn, number: i64, rows: i64, stop: Arc<AtomicBool>) -> Result<u64> {
     const DUPLICATE_OR_DEADLOCK: [u16; 2] = [1062, 1213];
     let mut done = 0;
@@ -400,7 +406,8 @@ async fn disturb(mut conn: Conn, number: i64, rows: i64, stop: Arc<AtomicBool>) 
     Ok(done)
 }
 
-/// Rows are stored anew while two servers write to them: nothing that was committed is lost or comes back.
+/// A table is rebuilt online while two servers write to it. No committed write is lost and no deleted row
+/// reappears.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rows_are_stored_anew_while_others_write() -> Result<()> {
     const ROWS: i64 = 6000;
@@ -434,7 +441,7 @@ async fn rows_are_stored_anew_while_others_write() -> Result<()> {
         check_index(&mut conn, "t", "a", "a").await?;
         check_index(&mut conn, "t", "u", "u").await?;
     }
-    // What does not fit ends the change, and nothing else.
+    // Data that does not fit fails only the ALTER.
     conn.query_drop("INSERT INTO t (id, a, u, v) VALUES (-1, 70000, -1, 'long enough')").await?;
     for (change, code) in
         [("MODIFY a SMALLINT", 1264), ("MODIFY v VARCHAR(5)", 1265), ("ADD UNIQUE KEY (v)", 1062)]

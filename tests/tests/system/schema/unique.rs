@@ -1,4 +1,4 @@
-//! Unique indexes that are filled while writers, who cannot see all entries yet, give values a second time.
+//! Backfill of unique indexes while concurrent writers, which cannot see all entries yet, create duplicates.
 
 use tokio::task::JoinHandle;
 
@@ -11,7 +11,7 @@ use super::*;
 const ADD: &str = "ALTER TABLE s.t ADD UNIQUE INDEX u (u)";
 const USE: &str = "SELECT * FROM s.t WHERE id = 0";
 
-/// A table whose rows have their number as a value.
+/// Creates a table in which each row's value equals its id.
 async fn numbered(db: &Playground, rows: u64) -> Result<Conn> {
     let mut conn = db.connect("").await?;
     conn.query_drop("CREATE DATABASE s").await?;
@@ -30,12 +30,13 @@ pub async fn begin(db: &Playground, statement: &str) -> Result<Conn> {
 
 async fn wait_for_job(conn: &mut Conn, filter: &str) -> Result<()> {
     until_async(&format!("a job has {filter}"), async || Ok(!jobs(conn, filter).await?.is_empty())).await?;
-    // The record is written a moment before its server works with the new schema.
+    // The job record is written shortly before its server loads the new schema.
     tokio::time::sleep(Duration::from_millis(200)).await;
     Ok(())
 }
 
-/// Begins to add the index. Gives a transaction that ran `statement` when the index was written to and still empty.
+/// Starts adding the index. Returns a transaction that ran `statement` while the index was writable but still
+/// empty.
 async fn open_during_fill(
     db: &Playground,
     statement: &str,
@@ -83,7 +84,8 @@ async fn a_value_that_moves_to_a_row_already_filled_in_keeps_its_entry() -> Resu
     db.stop()
 }
 
-/// One writer makes an entry; another one, who only deletes entries, changes the value to one that has the same key.
+/// One writer creates an index entry. Another, still in the delete-only state, changes the value to one with
+/// the same key.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_value_in_another_case_is_no_duplicate_of_itself() -> Result<()> {
     let _permit = Permit::acquire(Weight::TimingSensitive);
@@ -104,7 +106,8 @@ async fn a_value_in_another_case_is_no_duplicate_of_itself() -> Result<()> {
     db.stop()
 }
 
-/// Rows have another's value for a moment while a unique index is added to them: either the index is refused, or it has every row.
+/// Rows briefly hold duplicate values while a unique index is added. Either the ALTER fails or the index
+/// covers every row.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_unique_index_finds_what_is_written_while_it_is_filled() -> Result<()> {
     const ROWS: u64 = 12_000;

@@ -1,4 +1,4 @@
-//! Whom a change waits for, and what can be asked of it meanwhile.
+//! Metadata lock waits of DDL jobs, and cancellation and timeouts while they wait.
 
 use super::jobs::new_job;
 use super::unique::begin;
@@ -45,7 +45,8 @@ async fn a_transaction_of_another_server_holds_up_its_own_tables_only() -> Resul
     db.stop()
 }
 
-/// The wish is written down while the job could be undone, and found when it cannot.
+/// The cancel request is written while the job can still be rolled back, but is seen only after it no longer
+/// can.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_job_ends_that_is_cancelled_a_moment_too_late() -> Result<()> {
     let mut db = Playground::start()?;

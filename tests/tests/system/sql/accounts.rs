@@ -1,4 +1,5 @@
-//! Privileges where several servers, connections and cached plans have a part. What single statements answer is in the `.slt` cases.
+//! Privileges across servers, connections and cached plans. Single statements are covered by the `.slt`
+//! cases.
 
 use anyhow::{Result, ensure};
 use mysql_async::prelude::Queryable;
@@ -10,7 +11,7 @@ async fn log_in(port: u16, user: &str) -> Result<Conn> {
     Ok(Conn::new(options.prefer_socket(Some(false))).await?)
 }
 
-/// The number of a statement's error, 0 for none.
+/// Returns a statement's error number, or 0 if it succeeds.
 async fn error_of(conn: &mut Conn, sql: &str) -> Result<u16> {
     match conn.query_drop(sql).await {
         Ok(()) => Ok(0),
@@ -19,7 +20,7 @@ async fn error_of(conn: &mut Conn, sql: &str) -> Result<u16> {
     }
 }
 
-/// What one server grants or revokes counts on every other when the statement returns, also for who is logged in.
+/// A GRANT or REVOKE takes effect on every server by the time it returns, including in existing sessions.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn grants_and_revocations_reach_all_servers_at_once() -> Result<()> {
     let mut db = Playground::start()?;
@@ -36,13 +37,13 @@ async fn grants_and_revocations_reach_all_servers_at_once() -> Result<()> {
         root.query_drop("REVOKE SELECT ON s.t FROM app").await?;
     }
     root.query_drop("DROP USER app").await?;
-    ensure!(log_in(second.port, "app").await.is_err(), "a dropped account lets somebody in");
+    ensure!(log_in(second.port, "app").await.is_err(), "a dropped account can still log in");
     ensure!(error_of(&mut app, "SELECT v FROM s.t").await? == 1142);
     drop(second);
     db.stop()
 }
 
-/// Plans that others have made, and prepared ones, are no way round.
+/// Neither prepared plans nor plans cached by other accounts bypass privilege checks.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cached_plans_ask_for_privileges() -> Result<()> {
     const READ: &str = "SELECT v FROM s.t WHERE id = 1";

@@ -1,4 +1,4 @@
-//! Hints that are bound to a statement: seen by every SQL server, and there after a restart. Plans that are kept until there is a faster one.
+//! SQL bindings, which are visible to every SQL server and survive a restart, and plan baselines.
 
 use anyhow::{Result, ensure};
 use mysql_async::Conn;
@@ -7,7 +7,7 @@ use rutile_tests::limiter::{Permit, Weight};
 use rutile_tests::process::{Playground, SqlServer, connect};
 use rutile_tests::wait::until_async;
 
-/// The steps of a statement's plan, and whether a binding decided it when it ran.
+/// Returns a statement's plan, and whether its execution used a binding.
 async fn plan(conn: &mut Conn, sql: &str) -> Result<(String, bool)> {
     let plan: Option<String> = conn.query_first(format!("EXPLAIN FORMAT=TREE {sql}")).await?;
     conn.query_drop(sql).await?;
@@ -33,13 +33,13 @@ async fn bindings_hold_everywhere_and_after_a_restart() -> Result<()> {
     conn.query_drop("CREATE GLOBAL BINDING FOR SELECT * FROM t WHERE b = 1 AND c = 1 USING SELECT * FROM t FORCE INDEX (kc) WHERE b = 1 AND c = 1")
         .await?;
     for (conn, value) in [(&mut conn, 2), (&mut elsewhere, 3)] {
-        // Three times: planned, planned with parameters, known.
+        // Run three times to go through all stages of the non-prepared plan cache.
         for _ in 0..3 {
             let found = plan(conn, &format!("SELECT * FROM t WHERE b = {value} AND c = 7")).await?;
             ensure!(by("kc", &found), "{found:?}");
         }
     }
-    // A session's own goes before it.
+    // A session binding takes precedence.
     conn.query_drop("CREATE BINDING USING SELECT /*+ INDEX(t kb) */ * FROM t WHERE b = 1 AND c = 1").await?;
     let found = plan(&mut conn, "SELECT * FROM t WHERE b = 1 AND c = 1").await?;
     ensure!(by("kb", &found), "{found:?}");
@@ -79,7 +79,8 @@ async fn bindings_hold_everywhere_and_after_a_restart() -> Result<()> {
     db.stop()
 }
 
-/// How many new plans were slower, and how many were not, once there are so many of both.
+/// Waits until `expected` new plans have been verified. Returns how many were rejected and how many were
+/// accepted.
 async fn judged(conn: &mut Conn, wanted: u64) -> Result<(u64, u64)> {
     let mut counts: Vec<(String, u64)> = Vec::new();
     until_async(&format!("{wanted} plans are verified"), async || {
@@ -110,7 +111,8 @@ async fn a_new_plan_has_to_be_faster() -> Result<()> {
         let plan: Option<String> = conn.query_first(format!("EXPLAIN FORMAT=TREE {QUERY}")).await?;
         Ok(plan.unwrap_or_default().contains("lookup on t"))
     };
-    // Nobody knows the values: each row is looked up. ANALYZE shows the better way, which takes over once it was tried.
+    // Without statistics, the plan looks up each row. ANALYZE yields a better plan, which is adopted once
+    // verified.
     conn.query_drop(QUERY).await?;
     ensure!(is_lookup(&mut conn).await?);
     conn.query_drop("ANALYZE TABLE t").await?;
@@ -118,11 +120,11 @@ async fn a_new_plan_has_to_be_faster() -> Result<()> {
     ensure!(judged(&mut conn, 1).await? == (0, 1));
     conn.query_drop(QUERY).await?;
     ensure!(!is_lookup(&mut conn).await?);
-    // Now the values are analyzed while they are others: what follows would be slow, and is not done.
+    // Analyze different data, so that the resulting plan would be slow and must be rejected.
     conn.query_drop("UPDATE t SET flag = CONCAT('f', id)").await?;
     conn.query_drop("ANALYZE TABLE t").await?;
     conn.query_drop("UPDATE t SET flag = 'common'").await?;
-    // Whoever reads first after so many changes clears up behind them.
+    // The first read after so many changes pays for the cleanup, so get it out of the way.
     conn.query_drop("SELECT SUM(n) FROM t").await?;
     conn.query_drop("SELECT SUM(n) FROM t FORCE INDEX (kf) WHERE flag > ''").await?;
     ensure!(is_lookup(&mut conn).await?, "the new statistics suggest it");

@@ -1,5 +1,4 @@
-//! Many rows into an empty table go past transactions. Whatever happens meanwhile, they are there as a whole or not at all, and nothing that
-//! others write is lost.
+//! Bulk load of many rows into an empty table. It is atomic under crashes and loses no concurrent writes.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -30,7 +29,7 @@ async fn prepare(db: &Playground) -> Result<Conn> {
     Ok(conn)
 }
 
-/// Rows by the table's own keys and by its index.
+/// Counts the rows through a table scan and through the index.
 async fn counts(conn: &mut Conn, table: &str) -> Result<(u64, u64)> {
     let rows: Option<u64> = conn.query_first(format!("SELECT COUNT(*) FROM {table}")).await?;
     let entries = format!("SELECT COUNT(*) FROM {table} FORCE INDEX (name) WHERE name >= ''");

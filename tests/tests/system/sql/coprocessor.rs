@@ -1,4 +1,5 @@
-//! What stores compute is what the SQL server would: over many regions, while they split, with own writes, and when it is stopped.
+//! Coprocessor results match those of the SQL server: across many regions, during splits, with uncommitted
+//! writes and under cancellation.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,7 +15,7 @@ use rutile_tests::process::Playground;
 
 const ROWS: i64 = 20_000;
 
-/// Filters, groups, first rows and orders, over rows and over an index.
+/// Queries with filters, aggregation, limits and ordering, over table and index scans.
 const QUERIES: [&str; 17] = [
     "SELECT g, COUNT(*), MAX(id) FROM t GROUP BY g",
     "SELECT COUNT(n), SUM(v), MAX(s) FROM t FORCE INDEX (g) WHERE g BETWEEN 3 AND 9 AND d > '2021-01-01'",
@@ -81,7 +82,7 @@ async fn fill(conn: &mut Conn) -> Result<()> {
     Ok(())
 }
 
-/// Finds the table by what its keys look like: the id is not shown.
+/// Finds the table's row key prefix by scanning, because its id is not exposed.
 async fn row_key_prefix(client: &Client) -> Result<Vec<u8>> {
     let snapshot = client.snapshot(client.timestamp().await?);
     let mut best = (0, Vec::new());
@@ -110,7 +111,7 @@ fn split_key(prefix: &[u8], handle: i64) -> Vec<u8> {
     key
 }
 
-/// The execution info of the gathering node of EXPLAIN ANALYZE.
+/// Returns the execution info of the Gather operator in EXPLAIN ANALYZE.
 async fn gathered(conn: &mut Conn, query: &str) -> Result<String> {
     let lines: Vec<Row> = conn.query(format!("EXPLAIN ANALYZE {query}")).await?;
     let cell = |row: &Row, at: usize| row.get::<String, _>(at).unwrap_or_default();
@@ -133,7 +134,7 @@ async fn stores_compute_what_the_server_would() -> Result<()> {
     fill(&mut conn).await?;
     compare(&mut conn).await.context("in one region")?;
 
-    // Regions are cut while the queries run.
+    // Split regions while the queries run.
     let client = Client::connect(&[format!("127.0.0.1:{}", db.ports.pd)]).await?;
     let prefix = row_key_prefix(&client).await?;
     let cutting = Arc::new(AtomicBool::new(true));
@@ -149,7 +150,7 @@ async fn stores_compute_what_the_server_would() -> Result<()> {
         }
     });
     while cutting.load(Ordering::Relaxed) && !cutter.is_finished() {
-        compare(&mut conn).await.context("while regions are cut")?;
+        compare(&mut conn).await.context("while regions split")?;
     }
     cutter.await??;
     compare(&mut conn).await.context("in many regions")?;
@@ -162,7 +163,7 @@ async fn stores_compute_what_the_server_would() -> Result<()> {
     let (few, all) = (number(&info, "bytes:")?, number(&rows, "bytes:")?);
     println!("{few} bytes for the groups, {all} for the rows");
 
-    // What the transaction has written itself counts.
+    // The transaction's own writes are visible.
     conn.query_drop("BEGIN").await?;
     conn.query_drop("INSERT INTO t (id, g, v) VALUES (1000000, 7, 1.5)").await?;
     conn.query_drop("DELETE FROM t WHERE id = 7").await?;
@@ -245,8 +246,8 @@ async fn plans_within_plans_are_measured() -> Result<()> {
     Ok(())
 }
 
-/// Sums over a table that is scanned again and again stay the same while others move amounts between its rows: what stores keep of
-/// scans is never older than the snapshot.
+/// A repeatedly computed sum stays constant while writers move amounts between rows: the column cache is
+/// never staler than the snapshot.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn repeated_scans_see_every_write() -> Result<()> {
     const WRITERS: i64 = 3;
@@ -263,7 +264,7 @@ async fn repeated_scans_see_every_write() -> Result<()> {
             let mut moved = 0;
             while Instant::now() < end {
                 let (from, to) = (moved * 7919 % ROWS, (moved * 104_729 + writer + 1) % ROWS);
-                // One statement: both rows or none.
+                // A single statement updates both rows atomically.
                 let update =
                     format!("UPDATE t SET g = g + IF(id = {from}, -1, 1) WHERE id IN ({from}, {to})");
                 if from != to {
@@ -275,7 +276,7 @@ async fn repeated_scans_see_every_write() -> Result<()> {
                     let own = format!("SELECT COUNT(*) FROM t WHERE id = {to} AND v < -{writer}.5");
                     ensure!(conn.query_first::<u64, _>(own).await? == Some(0), "no such row");
                 }
-                // Long enough, now and then, for two scans without a write.
+                // Occasionally pause long enough for two scans without a write in between.
                 let pause = if moved % 5 == 0 { 300 } else { 5 };
                 tokio::time::sleep(Duration::from_millis(pause)).await;
             }
@@ -288,7 +289,7 @@ async fn repeated_scans_see_every_write() -> Result<()> {
     while Instant::now() < end {
         let now = conn.query_first(sum).await?;
         ensure!(now == before, "{now:?} after {before:?}");
-        // What was written is seen at once.
+        // A write is visible immediately.
         conn.query_drop(format!("UPDATE t SET n = {scans} WHERE id = {}", scans % ROWS)).await?;
         let seen: Option<i64> =
             conn.query_first(format!("SELECT COUNT(*) FROM t WHERE n = {scans} AND v >= 0")).await?;
@@ -305,7 +306,8 @@ async fn repeated_scans_see_every_write() -> Result<()> {
     db.stop()
 }
 
-/// An answer is used again only by who would get the same, and the parts of a region come in their order.
+/// The coprocessor cache serves only requests that would get the same result, and the parts of a region
+/// arrive in order.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn answers_are_kept_while_nothing_changes() -> Result<()> {
     let mut db = Playground::start()?;
@@ -317,10 +319,10 @@ async fn answers_are_kept_while_nothing_changes() -> Result<()> {
     let mut older = Vec::new();
     for round in 0..5 {
         let wanted = Some(ROWS * 10 + round);
-        // Others write to the region now and then: leases, statistics.
+        // Background writes, such as leases and statistics, occasionally invalidate the region.
         let mut tries = 0..100;
         while number(&gathered(&mut conn, sum).await?, "kept answers:")? == 0 {
-            tries.next().context("no answer is kept")?;
+            tries.next().context("the coprocessor cache was never hit")?;
         }
         ensure!(conn.query_first(sum).await? == wanted, "round {round}");
         let mut reader = db.connect("c").await?;

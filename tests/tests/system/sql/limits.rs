@@ -1,4 +1,4 @@
-//! No statement harms the server: what is too large, too deep or too long ends alone.
+//! Resource limits. A statement that is too large, too deep or too slow fails without affecting the server.
 
 use std::time::{Duration, Instant};
 
@@ -15,7 +15,7 @@ const TIMED_OUT: u16 = 3024;
 const OUT_OF_MEMORY: u16 = 8175;
 const SCHEMA_CHANGED: u16 = 8028;
 
-/// The number of the error that a statement gets.
+/// Returns a statement's error number, or 0 if it succeeds.
 async fn error_of(conn: &mut Conn, sql: &str) -> Result<u16> {
     match conn.query_drop(sql).await {
         Ok(()) => Ok(0),
@@ -35,7 +35,7 @@ fn text(value: &str) -> Value {
     Value::Bytes(value.as_bytes().to_vec())
 }
 
-/// `step` so often, joined by `operator`.
+/// Repeats `step` `times` times, joined by `operator`.
 fn chain(operator: &str, step: &str, times: usize) -> String {
     vec![step; times].join(operator)
 }
@@ -64,7 +64,7 @@ async fn results_of_functions_have_a_limit() -> Result<()> {
     }
     let regexp = "SELECT REGEXP_REPLACE(REPEAT('a', 60000), 'a', REPEAT('b', 10000))";
     ensure!(error_of(&mut conn, regexp).await? == 3684);
-    // Each result fits, all together do not; rows are computed one part after the other.
+    // Each result fits on its own, but not all together. Rows are computed in batches.
     let many = format!("SELECT {}", chain(", ", "REPEAT('a', 60000000)", 100));
     ensure!(error_of(&mut conn, &many).await? == OUT_OF_MEMORY);
     let hex = format!("SELECT LENGTH({}'a'{})", "HEX(".repeat(40), ")".repeat(40));
@@ -105,7 +105,7 @@ async fn deep_and_long_statements_work_or_are_refused() -> Result<()> {
         ensure!(value_of(&mut conn, &sql).await? == text(expected), "{}", &sql[..80]);
         ensure!(begun.elapsed() < Duration::from_secs(20), "{:?}: {}", begun.elapsed(), &sql[..80]);
     }
-    // The same tree, prepared, and by EXECUTE.
+    // Run the same expression as a prepared statement and through EXECUTE.
     let prepared: Option<i64> = conn.exec_first(format!("SELECT ? + {sum}"), (1,)).await?;
     ensure!(prepared == Some(1501), "{prepared:?}");
     conn.query_drop(format!("PREPARE s FROM 'SELECT {sum}'")).await?;
@@ -126,7 +126,7 @@ async fn deep_and_long_statements_work_or_are_refused() -> Result<()> {
     db.stop()
 }
 
-/// A table of 2^17 rows of 100 bytes.
+/// Creates a table with 2^17 rows of 100 bytes.
 async fn fill(conn: &mut Conn) -> Result<()> {
     conn.query_drop("CREATE DATABASE b").await?;
     conn.query_drop("CREATE TABLE b.t (a INT PRIMARY KEY AUTO_INCREMENT, c VARCHAR(200))").await?;
@@ -146,10 +146,10 @@ async fn a_statement_out_of_memory_ends_alone() -> Result<()> {
     other.query_drop("BEGIN").await?;
     other.query_drop("INSERT INTO b.t (c) VALUES ('other')").await?;
     conn.query_drop("SET rutile_mem_quota_query = 8000000").await?;
-    // Sorting writes to disk.
+    // Sorts spill to disk.
     let sorted = "SELECT MAX(a) FROM (SELECT c, a FROM b.t ORDER BY c, a DESC LIMIT 1000000) u";
     ensure!(value_of(&mut conn, sorted).await? != Value::NULL);
-    // So does a join,
+    // Joins spill too.
     let joined = "SELECT COUNT(*) FROM b.t x JOIN b.t y ON CONCAT(x.c, x.a) = CONCAT(y.c, y.a)";
     ensure!(value_of(&mut conn, joined).await? == text("131072"));
     let outer = "SELECT COUNT(*), COUNT(y.a) FROM b.t x LEFT JOIN b.t y ON x.a = y.a + 1 AND x.c = y.c WHERE x.a >= 0";
@@ -158,22 +158,23 @@ async fn a_statement_out_of_memory_ends_alone() -> Result<()> {
     let without =
         "SELECT COUNT(x.c) FROM b.t x WHERE NOT EXISTS (SELECT * FROM b.t y WHERE y.a + 0 = x.a + 0)";
     ensure!(value_of(&mut conn, without).await? == text("0"));
-    // but for rows that all have the same key.
+    // A join cannot spill if all rows have the same key.
     let same = "SELECT COUNT(*) FROM b.t x JOIN b.t y ON x.c = y.c AND x.a + y.a = 0";
     ensure!(error_of(&mut conn, same).await? == OUT_OF_MEMORY);
     conn.query_drop("SET rutile_mem_quota_query = DEFAULT").await?;
     ensure!(value_of(&mut conn, joined).await? == text("131072"));
-    // What a transaction writes counts, and the transaction outlives the statement that was too much.
+    // A transaction's writes count against the quota, and the transaction survives the statement that exceeds
+    // it.
     conn.query_drop("SET rutile_mem_quota_query = 8000000").await?;
     conn.query_drop("BEGIN; INSERT INTO b.t (c) VALUES ('kept')").await?;
     ensure!(error_of(&mut conn, "INSERT INTO b.t (c) SELECT c FROM b.t").await? == OUT_OF_MEMORY);
     ensure!(value_of(&mut conn, "SELECT COUNT(*) FROM b.t WHERE c = 'kept'").await? == text("1"));
     conn.query_drop("ROLLBACK").await?;
-    // Groups go to disk, once a few of them fit.
+    // Aggregations spill, provided that a few groups fit in memory.
     conn.query_drop("SET rutile_mem_quota_query = 64000000").await?;
     let grouped = "SELECT COUNT(*) FROM (SELECT a + 1 FROM b.t GROUP BY a + 1, c) u";
     ensure!(value_of(&mut conn, grouped).await? == text("131072"));
-    // Rows behind a cursor, rows on their way, what a transaction has written: all goes back in the end.
+    // All memory is released eventually: cursor rows, rows in flight and buffered writes.
     other.query_drop("COMMIT").await?;
     drop((conn, other));
     let mut last = db.connect("").await?;
@@ -192,7 +193,7 @@ async fn wait_until_executing(conn: &mut mysql_async::Conn, id: u32) -> Result<(
     Ok(())
 }
 
-/// Runs a statement that would take hours, and ends it by `stop` once it runs.
+/// Starts a statement that would take hours, kills it with `stop` and returns its error number.
 async fn stopped(db: &Playground, sql: &'static str, stop: &str) -> Result<u16> {
     let (mut conn, mut other) = (db.connect("b").await?, db.connect("").await?);
     let id = conn.id();
@@ -201,8 +202,8 @@ async fn stopped(db: &Playground, sql: &'static str, stop: &str) -> Result<u16> 
     let begun = Instant::now();
     other.query_drop(format!("{stop} {id}")).await?;
     let ended = running.await?;
-    ensure!(begun.elapsed() < Duration::from_secs(5), "{sql} went on for {:?}", begun.elapsed());
-    // A connection that was killed may be closed before it is told.
+    ensure!(begun.elapsed() < Duration::from_secs(5), "{sql} kept running for {:?}", begun.elapsed());
+    // A killed connection may be closed before it receives the error.
     if stop == "KILL" { Ok(ended.unwrap_or(INTERRUPTED)) } else { ended }
 }
 
@@ -235,7 +236,7 @@ async fn whatever_runs_can_be_stopped() -> Result<()> {
     conn.query_drop("SET max_execution_time = 200").await?;
     ensure!(error_of(&mut conn, LONG[0]).await? == TIMED_OUT);
     conn.query_drop("SET max_execution_time = 0").await?;
-    // A client that goes away takes its statement along.
+    // A client disconnect cancels its statement.
     for sql in LONG {
         let mut gone = db.connect("b").await?;
         let id = gone.id();
@@ -249,15 +250,15 @@ async fn whatever_runs_can_be_stopped() -> Result<()> {
             if value_of(&mut conn, count).await? == text("1") {
                 break;
             }
-            ensure!(begun.elapsed() < Duration::from_secs(5), "{sql} goes on without its client");
+            ensure!(begun.elapsed() < Duration::from_secs(5), "{sql} keeps running after its client disconnected");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
     db.stop()
 }
 
-/// A process that stood still for longer than its lease is back at once. Of what it was about to commit only that is refused whose table
-/// others have changed meanwhile.
+/// A server that was paused for longer than its schema lease recovers immediately. Only the pending commits
+/// on tables that were altered in the meantime fail.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_that_lost_touch_comes_back_by_itself() -> Result<()> {
     use nix::sys::signal::{Signal, kill};
@@ -274,7 +275,7 @@ async fn a_server_that_lost_touch_comes_back_by_itself() -> Result<()> {
     late.query_drop("INSERT INTO b.changed VALUES (1)").await?;
     let pid = nix::unistd::Pid::from_raw(server.pid() as i32);
     kill(pid, Signal::SIGSTOP)?;
-    // Others wait for its lease, not for it.
+    // DDL waits only for the paused server's lease to expire.
     let mut other = db.connect("").await?;
     other.query_drop("ALTER TABLE b.changed ADD INDEX (a)").await?;
     kill(pid, Signal::SIGCONT)?;
@@ -287,14 +288,15 @@ async fn a_server_that_lost_touch_comes_back_by_itself() -> Result<()> {
     db.stop()
 }
 
-/// Memory that a process has from the system.
+/// Returns the resident memory of a process, in MiB.
 fn resident_mib(pid: u32) -> Result<u64> {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.trim().strip_suffix(" kB"));
     Ok(line.unwrap_or_default().parse::<u64>()? >> 10)
 }
 
-/// Rows as long as rows can be: each is held once or twice while it passes through, and nothing of it stays.
+/// Maximum-size rows are held only once or twice while they are streamed, and their memory is released
+/// afterwards.
 #[tokio::test(flavor = "multi_thread")]
 async fn long_rows_pass_through_and_their_memory_goes_back() -> Result<()> {
     const ROWS: usize = 8;
@@ -312,7 +314,7 @@ async fn long_rows_pass_through_and_their_memory_goes_back() -> Result<()> {
     conn.query_drop("SET rutile_mem_quota_query = 400000000").await?;
     {
         let mut result = conn.query_iter("SELECT c FROM b.t").await?;
-        // Regions answer in any order.
+        // Regions respond in any order.
         let mut found = std::collections::BTreeSet::new();
         while let Some(next) = result.next().await? {
             let Some(Value::Bytes(text)) = next.get(0) else { bail!("no text") };
@@ -332,7 +334,7 @@ async fn long_rows_pass_through_and_their_memory_goes_back() -> Result<()> {
     db.stop()
 }
 
-/// All statements together stay within what the server may have, each far below its own quota.
+/// The server-wide memory quota applies even if each statement is far below its own.
 #[tokio::test(flavor = "multi_thread")]
 async fn all_statements_together_have_a_limit() -> Result<()> {
     let _permit = Permit::acquire(Weight::CpuHeavy);
@@ -362,14 +364,15 @@ async fn all_statements_together_have_a_limit() -> Result<()> {
     db.stop()
 }
 
-/// Free space where temporary folders are, in MiB.
+/// Returns the free space of the file system that holds `dir`, in MiB.
 fn free_mib(folder: &std::path::Path) -> Result<u64> {
     let output = std::process::Command::new("df").args(["-m", "--output=avail"]).arg(folder).output()?;
     let text = String::from_utf8(output.stdout)?;
     Ok(text.lines().last().unwrap_or_default().trim().parse()?)
 }
 
-/// A nearly full disk refuses what would fill it, and nothing that frees room, also after a restart.
+/// A nearly full disk rejects writes that would fill it but accepts those that free space, also after a
+/// restart.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_full_disk_takes_what_frees_it() -> Result<()> {
     let mut db = Playground::start_configured("")?;
@@ -379,7 +382,7 @@ async fn a_full_disk_takes_what_frees_it() -> Result<()> {
     conn.query_drop("INSERT INTO t VALUES (1), (2), (3); INSERT INTO u VALUES (1)").await?;
     drop(conn);
     db.stop()?;
-    // What is kept in reserve is more than there is; what frees room may use three quarters of it.
+    // Reserve more space than is free. Writes that free space may use three quarters of the reserve.
     let reserve = free_mib(db.data_dir())? * 3 / 2;
     std::fs::write(
         db.data_dir().with_file_name("rutile.toml"),

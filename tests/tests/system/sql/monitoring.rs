@@ -1,4 +1,4 @@
-//! What a server tells of its statements: the slow-query log, sums by digest, plans of other connections.
+//! Statement monitoring: the slow-query log, summaries by digest and EXPLAIN FOR CONNECTION.
 
 use std::path::Path;
 
@@ -8,7 +8,7 @@ use mysql_async::{Conn, Row};
 use rutile_tests::process::Playground;
 use rutile_tests::wait::until_async;
 
-/// The log once this is in it.
+/// Waits until the log contains `text`, and returns the log.
 async fn log_with(path: &Path, text: &str) -> Result<String> {
     let mut log = String::new();
     until_async(&format!("{} has {text:?}", path.display()), async || {
@@ -42,7 +42,7 @@ async fn slow_statements_are_logged_as_mysql_does() -> Result<()> {
     run(&mut conn, &["SET PASSWORD FOR u = 'pw3'", "SELECT 'the end'"]).await?;
     let log = log_with(&path, "SELECT 'the end'").await?;
     ensure!(!log.contains("pw"), "{log}");
-    // Otherwise mysqldumpslow takes the head for a statement.
+    // Without this header format, mysqldumpslow mistakes the header for a statement.
     ensure!(log.starts_with('/') && log.contains("Unix socket: none\n"), "{log}");
     let entry = log.split("# Time: ").find(|entry| entry.contains("WHERE b = 1")).context("the SELECT")?;
     let lines: Vec<&str> = entry.lines().collect();
@@ -62,12 +62,12 @@ async fn slow_statements_are_logged_as_mysql_does() -> Result<()> {
     run(&mut conn, &["FLUSH SLOW LOGS", "SELECT 'rotated'"]).await?;
     ensure!(!log_with(&path, "rotated").await?.contains("the end"));
 
-    // A wrong path changes nothing, and says what to do.
+    // An invalid path changes nothing and produces a helpful warning.
     let refused = conn.query_drop("SET GLOBAL slow_query_log_file = '/no/such/folder/slow.log'").await;
     ensure!(refused.is_err_and(|error| error.to_string().contains("1231")));
     let warnings: Vec<(String, u16, String)> = conn.query("SHOW WARNINGS").await?;
     ensure!(warnings[0].2.contains("No such file or directory"), "{warnings:?}");
-    // The file goes away with its folder: statements do not notice.
+    // Deleting the log's directory does not affect statements.
     drop(folder);
     run(&mut conn, &["FLUSH SLOW LOGS"]).await.unwrap_err();
     run(&mut conn, &["SELECT 1", "SET GLOBAL log_output = 'TABLE'", "SELECT 'in the table'"]).await?;
@@ -90,7 +90,7 @@ async fn statements_are_added_up_by_digest() -> Result<()> {
     run(&mut conn, &["CREATE DATABASE d", "USE d", "CREATE TABLE t (a INT PRIMARY KEY, b INT)"]).await?;
     run(&mut conn, &["INSERT INTO t VALUES (1, 1), (2, 2), (3, 3)"]).await?;
     for key in 1..=6 {
-        // By text, first planned and then known, and prepared.
+        // Run as text, first uncached and then cached, and as a prepared statement.
         conn.query_drop(format!("SELECT b FROM t WHERE a = {key}")).await?;
         conn.exec_drop("SELECT b FROM t WHERE a = ?", (key,)).await?;
     }
@@ -102,7 +102,7 @@ async fn statements_are_added_up_by_digest() -> Result<()> {
     ensure!(sums("SELECT `b` FROM `t` WHERE `a` = ?").await? == (12, 6, 6, 0, 0));
     ensure!(sums("SELECT `a` FROM `t` WHERE `b` > ?").await? == (1, 2, 3, 0, 1));
     ensure!(sums("SELECT `nix` FROM `t`").await?.3 == 1);
-    // What `mysqld_exporter` asks.
+    // The query that `mysqld_exporter` runs.
     let exported: Vec<Row> = conn
         .query(
             "SELECT ifnull(SCHEMA_NAME, 'NONE') as SCHEMA_NAME, DIGEST, LEFT(DIGEST_TEXT, 120) as DIGEST_TEXT, COUNT_STAR, SUM_TIMER_WAIT, \
@@ -126,7 +126,7 @@ async fn statements_are_added_up_by_digest() -> Result<()> {
         .await?;
     ensure!(left.len() == 2 && left[0] == "SELECT `b` FROM `t` WHERE `a` = ?", "{left:?}");
 
-    // Others' statements are not for everybody.
+    // An unprivileged account cannot see the summaries.
     run(&mut conn, &["CREATE USER u", "GRANT SELECT ON d.* TO u"]).await?;
     let options =
         mysql_async::OptsBuilder::from_opts(mysql_async::Opts::from_url(&db.url())?).user(Some("u"));

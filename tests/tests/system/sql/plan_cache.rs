@@ -1,11 +1,12 @@
-//! Texts whose values alone differ share a plan, and answer as if each had been planned alone.
+//! Non-prepared plan cache: statements that differ only in literals share a plan, and return the same results
+//! as if planned separately.
 
 use anyhow::{Result, ensure};
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Row, Value};
 use rutile_tests::process::Playground;
 
-/// Rows as text, and whether the plan was there before.
+/// Returns the rows as text, and whether the plan came from the cache.
 async fn answer(conn: &mut Conn, sql: &str) -> Result<(Vec<String>, bool)> {
     let rows: Vec<Row> = conn.query(sql).await?;
     let cached: Option<i64> = conn.query_first("SELECT @@last_plan_from_cache").await?;
@@ -17,7 +18,7 @@ async fn answer(conn: &mut Conn, sql: &str) -> Result<(Vec<String>, bool)> {
     Ok((shown, cached == Some(1)))
 }
 
-/// A text that was never seen, one seen before, and one with other values.
+/// Runs three statements of the same shape: a cache miss, a first hit and a hit with other literals.
 async fn three(conn: &mut Conn, sqls: [&str; 3]) -> Result<Vec<(Vec<String>, bool)>> {
     let mut answers = Vec::new();
     for sql in sqls {
@@ -60,18 +61,18 @@ async fn texts_that_differ_in_values_share_a_plan() -> Result<()> {
     let sums: Vec<&str> = ranges.iter().map(|(rows, _)| rows[0].as_str()).collect();
     ensure!(sums == ["'30'", "'30'", "NULL"] && ranges[2].1, "{ranges:?}");
 
-    // A string is no integer, and a text with another LIMIT another text.
+    // The literal's type and the LIMIT are part of the cache key.
     ensure!(answer(&mut conn, "SELECT c FROM t WHERE id='2'").await?.0 == ["'two'"]);
     ensure!(answer(&mut conn, "SELECT c FROM t WHERE id='2'").await?.0 == ["'two'"]);
     ensure!(answer(&mut conn, "SELECT id FROM t WHERE id>0 LIMIT 1").await?.0.len() == 1);
     ensure!(answer(&mut conn, "SELECT id FROM t WHERE id>0 LIMIT 2").await?.0.len() == 2);
     ensure!(answer(&mut conn, "SELECT id FROM t WHERE id>1 LIMIT 2").await?.0.len() == 2);
-    // What depends on the values is planned for them.
+    // Plans that depend on the literals are not cached.
     for n in [10, 20, 10] {
         ensure!(!answer(&mut conn, &format!("SELECT id FROM t WHERE n={n}")).await?.1, "n={n}");
     }
 
-    // Changes of rows.
+    // DML statements.
     for (id, n) in [(1, 11), (2, 21), (3, 31)] {
         conn.query_drop(format!("UPDATE t SET n={n} WHERE id={id}")).await?;
     }
@@ -86,7 +87,7 @@ async fn texts_that_differ_in_values_share_a_plan() -> Result<()> {
     let ids: Vec<(i32, i32)> = all.iter().map(|(id, _, n)| (*id, *n)).collect();
     ensure!(ids == [(3, 31), (4, 4), (5, 5), (6, 6), (7, 7)] && all[1].1.as_deref() == Some("v4"), "{all:?}");
 
-    // A plan is not used under another schema, database or sql_mode.
+    // A plan is not reused under another schema or database.
     conn.query_drop("ALTER TABLE t DROP COLUMN u, ADD COLUMN w INT DEFAULT 5").await?;
     let sql = "SELECT * FROM t WHERE id=4";
     let first = answer(&mut conn, sql).await?;
@@ -98,7 +99,7 @@ async fn texts_that_differ_in_values_share_a_plan() -> Result<()> {
     ensure!(answer(&mut conn, sql).await?.0.is_empty());
     conn.query_drop("USE d").await?;
 
-    // Within a transaction own writes are seen.
+    // A transaction sees its own writes.
     conn.query_drop("BEGIN").await?;
     conn.query_drop("UPDATE t SET n=99 WHERE id=4").await?;
     for _ in 0..3 {
@@ -112,7 +113,7 @@ async fn texts_that_differ_in_values_share_a_plan() -> Result<()> {
     db.stop()
 }
 
-/// Parameters bring their types along: a prepared statement answers by what it is given now, not by what it was given first.
+/// A prepared statement uses the parameter types of the current execution, not those of the first.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn parameters_may_change_their_types() -> Result<()> {
     const LARGEST: u64 = u64::MAX;

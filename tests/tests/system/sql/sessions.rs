@@ -1,4 +1,4 @@
-//! What the connections of one server do not do to each other.
+//! Concurrent sessions: blocking statements, table locks and temporary table memory.
 
 use std::time::{Duration, Instant};
 
@@ -10,7 +10,7 @@ use rutile_tests::process::{Playground, SqlServer, connect};
 
 const SLEEPERS: usize = 20;
 
-/// Waits until so many connections are in this state, answering others all the while; their ids.
+/// Waits until `count` connections are in `state`, and returns their ids.
 async fn wait_for_state(conn: &mut mysql_async::Conn, state: &str, count: usize) -> Result<Vec<u64>> {
     let begun = Instant::now();
     loop {
@@ -23,7 +23,7 @@ async fn wait_for_state(conn: &mut mysql_async::Conn, state: &str, count: usize)
     }
 }
 
-/// Sleeping connections stop nobody, and KILL QUERY wakes each of them: its SLEEP answers 1.
+/// Sleeping connections do not block others, and KILL QUERY makes each SLEEP return 1.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sleepers_sleep_together_and_wake_when_killed() -> Result<()> {
     let _permit = Permit::acquire(Weight::TimingSensitive);
@@ -37,15 +37,15 @@ async fn sleepers_sleep_together_and_wake_when_killed() -> Result<()> {
         .into_iter()
         .map(|mut conn| tokio::spawn(async move { conn.query_first::<u8, _>("SELECT SLEEP(1000)").await }))
         .collect();
-    // All of them sleep at the same time, and this connection is answered.
+    // All of them sleep concurrently while this connection is still served.
     let ids = wait_for_state(&mut other, "User sleep", SLEEPERS).await?;
     for id in ids {
         other.query_drop(format!("KILL QUERY {id}")).await?;
     }
     for sleeper in sleepers {
-        ensure!(sleeper.await?? == Some(1), "a SLEEP that was killed answers 1");
+        ensure!(sleeper.await?? == Some(1), "a killed SLEEP returns 1");
     }
-    // Left alone, they all end after their second, not one after the other.
+    // If not killed, they all finish after one second instead of one after another.
     let mut conns = Vec::new();
     for _ in 0..SLEEPERS {
         conns.push(db.connect("").await?);
@@ -56,13 +56,13 @@ async fn sleepers_sleep_together_and_wake_when_killed() -> Result<()> {
         .map(|mut conn| tokio::spawn(async move { conn.query_first::<u8, _>("SELECT SLEEP(1)").await }))
         .collect();
     for sleeper in sleepers {
-        ensure!(sleeper.await?? == Some(0), "a SLEEP left alone answers 0");
+        ensure!(sleeper.await?? == Some(0), "an uninterrupted SLEEP returns 0");
     }
     ensure!(begun.elapsed() < Duration::from_secs(SLEEPERS as u64 / 2), "{:?}", begun.elapsed());
     db.stop()
 }
 
-/// The number of the error that a statement fails with, 0 for none.
+/// Returns a statement's error number, or 0 if it succeeds.
 async fn error_of(conn: &mut Conn, statement: &str) -> Result<u16> {
     match conn.query_drop(statement).await {
         Ok(()) => Ok(0),
@@ -71,7 +71,7 @@ async fn error_of(conn: &mut Conn, statement: &str) -> Result<u16> {
     }
 }
 
-/// What one server's session has locked, another server's waits for.
+/// A table lock taken on one server blocks sessions on another.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn locked_tables_are_locked_on_every_server() -> Result<()> {
     const LOCK_WAIT_TIMEOUT: u16 = 1205;
@@ -100,7 +100,7 @@ async fn locked_tables_are_locked_on_every_server() -> Result<()> {
         other.query_drop("DELETE FROM t").await?;
         other.query_drop("DELETE FROM free").await?;
     }
-    // Whoever waits goes on as soon as the tables are free.
+    // A waiter proceeds as soon as the tables are unlocked.
     other.query_drop("SET lock_wait_timeout = 50").await?;
     owner.query_drop("LOCK TABLES l.t WRITE").await?;
     let waiting = tokio::spawn(async move { other.query_drop("INSERT INTO t VALUES (2)").await });
@@ -114,7 +114,8 @@ async fn locked_tables_are_locked_on_every_server() -> Result<()> {
     db.stop()
 }
 
-/// Temporary tables live in memory: one that finds none left is full, and nobody else notices.
+/// Temporary tables are held in memory. One that exhausts the quota reports that it is full, without
+/// affecting other sessions.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_temporary_table_can_be_full() -> Result<()> {
     const TABLE_FULL: u16 = 1114;

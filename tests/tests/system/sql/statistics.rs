@@ -1,4 +1,4 @@
-//! What ANALYZE TABLE finds decides plans, in every SQL server of a cluster, and survives restarts.
+//! Statistics from ANALYZE TABLE affect plans on every SQL server and survive restarts.
 
 use anyhow::{Context, Result, ensure};
 use mysql_async::prelude::Queryable;
@@ -9,7 +9,7 @@ use rutile_tests::wait::until_async;
 const RARE: &str = "SELECT n FROM d.t WHERE flag = 'rare'";
 const COMMON: &str = "SELECT n FROM d.t WHERE flag = 'common'";
 
-/// The operators of a plan, the deepest last, with their access objects.
+/// Returns a plan's operators with their access objects, root first.
 async fn plan(conn: &mut Conn, sql: &str) -> Result<String> {
     let rows: Vec<Row> = conn.query(format!("EXPLAIN {sql}")).await?;
     let line = |row: &Row| {
@@ -23,12 +23,12 @@ fn by_index(plan: &str) -> bool {
     plan.contains("IndexLookUp") && plan.contains("kf")
 }
 
-/// Whether the rare value is looked up and the common one is not.
+/// Returns whether the rare value uses the index and the common one uses a full scan.
 async fn plans_differ(conn: &mut Conn) -> Result<bool> {
     Ok(by_index(&plan(conn, RARE).await?) && plan(conn, COMMON).await?.contains("FullScan"))
 }
 
-/// 8,000 rows, 10 of them rare.
+/// Inserts 8,000 rows, 10 of which have the rare value.
 async fn fill(conn: &mut Conn) -> Result<()> {
     conn.query_drop("CREATE DATABASE d").await?;
     let columns =
@@ -54,7 +54,7 @@ async fn skewed_values_get_plans_of_their_own_everywhere() -> Result<()> {
     let mut elsewhere = connect(other.port, "").await?;
     elsewhere.query_drop("SET GLOBAL rutile_auto_analyze = OFF").await?;
     fill(&mut conn).await?;
-    // Without statistics every value is looked up.
+    // Without statistics, every value uses the index.
     ensure!(by_index(&plan(&mut conn, COMMON).await?));
 
     let answer: Vec<(String, String, String, String)> = conn.query("ANALYZE TABLE d.t, d.nope").await?;
@@ -77,7 +77,7 @@ async fn skewed_values_get_plans_of_their_own_everywhere() -> Result<()> {
     ensure!(rows == Some(8000), "{rows:?}");
     Box::pin(histograms(&mut conn)).await?;
 
-    // What one server changes the other one counts.
+    // Changes made through one server are counted on the other.
     elsewhere.query_drop("DELETE FROM d.t WHERE id < 500").await?;
     until_async("the first server knows of the change", async || {
         let meta: Vec<Row> = conn.query("SHOW STATS_META WHERE Table_name = 't'").await?;

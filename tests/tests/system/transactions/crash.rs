@@ -1,4 +1,5 @@
-//! kill -9 under load: acknowledged commits stay, half transactions are never seen, money is neither made nor lost.
+//! `kill -9` under load: acknowledged commits survive, partial transactions are never visible, and the total
+//! balance is preserved.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -36,7 +37,8 @@ async fn prepare(db: &Playground) -> Result<()> {
     Ok(())
 }
 
-/// Inserts rows (w, from), (w, from + 1), … until the connection breaks; answers the first number not acknowledged.
+/// Inserts rows (w, from), (w, from + 1), … until the connection breaks. Returns the first unacknowledged
+/// number.
 async fn insert_until_broken(mut conn: mysql_async::Conn, w: u32, from: u32) -> Result<u32> {
     let mut n = from;
     loop {
@@ -80,7 +82,7 @@ async fn transfer_until_broken(mut conn: mysql_async::Conn, seed: u64) -> Result
     }
 }
 
-/// Reads the total again and again; answers how often.
+/// Repeatedly checks the total balance. Returns the number of reads.
 async fn watch_total(mut conn: mysql_async::Conn, stop: Arc<AtomicBool>) -> Result<u32> {
     let mut seen = 0;
     while !stop.load(Ordering::Relaxed) {
@@ -96,7 +98,8 @@ async fn watch_total(mut conn: mysql_async::Conn, stop: Arc<AtomicBool>) -> Resu
     Ok(seen)
 }
 
-/// What is there after a restart: every acknowledged row, at most one more per writer, the old total.
+/// Checks the state after a restart: every acknowledged row exists, each writer has at most one more, and the
+/// total is unchanged.
 async fn check(db: &Playground, next: &mut BTreeMap<u32, u32>) -> Result<()> {
     let mut conn = db.connect("bank").await?;
     let total: Option<i64> = conn.query_first("SELECT SUM(balance) FROM accounts").await?;
@@ -119,7 +122,7 @@ async fn check(db: &Playground, next: &mut BTreeMap<u32, u32>) -> Result<()> {
     Ok(())
 }
 
-/// Runs the load, kills the process in the middle of it, and answers how many totals were seen.
+/// Runs the workload and kills the process in the middle. Returns the number of totals that were read.
 async fn run_and_kill(db: &mut Playground, next: &mut BTreeMap<u32, u32>, round: u32) -> Result<u32> {
     let stop = Arc::new(AtomicBool::new(false));
     let watcher = tokio::spawn(watch_total(db.connect("bank").await?, stop.clone()));

@@ -1,4 +1,5 @@
-//! Foreign keys under concurrent load on two SQL servers, one of which is killed: no child without its parent ever remains.
+//! Foreign keys under concurrent load on two SQL servers, one of which is killed. No orphaned child row ever
+//! remains.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -17,7 +18,7 @@ const ORPHANS: &str =
 const UNINDEXED: &str = "SELECT (SELECT COUNT(*) FROM c FORCE INDEX (p) WHERE p >= 0) \
                          - (SELECT COUNT(*) FROM c IGNORE INDEX (p) WHERE p + 0 >= 0)";
 
-/// What may be answered to somebody who competes for the same rows, or whose server goes away.
+/// Returns whether an error is expected under row contention or when a server dies.
 fn is_expected(error: &Error) -> bool {
     match error {
         Error::Server(error) => matches!(error.code, 1062 | 1205 | 1213 | 1451 | 1452 | 9007),
@@ -25,7 +26,8 @@ fn is_expected(error: &Error) -> bool {
     }
 }
 
-/// Adds and removes parents and children at random, alone and in transactions; answers how many statements changed something.
+/// Randomly adds and removes parent and child rows, with autocommit and in transactions. Returns the number
+/// of successful statements.
 async fn work(port: u16, seed: u64, stop: Arc<AtomicBool>, next: Arc<AtomicU64>) -> Result<u64> {
     let mut random = rand::rngs::StdRng::seed_from_u64(seed);
     let mut conn = connect(port, "f").await?;
@@ -105,7 +107,7 @@ async fn no_child_is_left_without_its_parent() -> Result<()> {
     db.stop()
 }
 
-/// As a crash would end it.
+/// Kills the server to simulate a crash.
 fn kill_server(server: &SqlServer) -> Result<()> {
     use nix::sys::signal::{Signal, kill};
     Ok(kill(nix::unistd::Pid::from_raw(server.pid() as i32), Signal::SIGKILL)?)

@@ -1,4 +1,4 @@
-//! Removal of old row versions under SQL sessions.
+//! MVCC garbage collection with active SQL sessions.
 
 use std::time::{Duration, Instant};
 
@@ -10,7 +10,7 @@ use tikv_client::{Timestamp, TransactionClient, TransactionOptions};
 
 const SETTINGS: &str = "[sql]\ngc_life_time_seconds = 1\n[kv.gc]\npoll-interval = '50ms'\n";
 
-/// Whether stores refuse to read at `ts`.
+/// Returns whether the stores reject reads at `ts`.
 async fn is_gone(kv: &TransactionClient, ts: &Timestamp) -> bool {
     let mut snapshot = kv.snapshot(ts.clone(), TransactionOptions::new_optimistic());
     snapshot.get("no such key".to_owned()).await.is_err()
@@ -42,7 +42,7 @@ async fn a_session_reads_its_snapshot_as_long_as_it_wants() -> Result<()> {
         ensure!(rows == [(1, 10), (2, 20), (3, 30)], "{rows:?}");
     }
     reader.query_drop("COMMIT").await?;
-    // The session lives on without a transaction, and holds nothing back.
+    // An idle session without a transaction does not hold back GC.
     until_gone(&kv, &after).await?;
     let rows: Vec<(i32, i32)> = reader.query("SELECT id, v FROM g.t ORDER BY id").await?;
     ensure!(rows == [(1, 11), (3, 31)], "{rows:?}");
@@ -50,7 +50,7 @@ async fn a_session_reads_its_snapshot_as_long_as_it_wants() -> Result<()> {
     db.stop()
 }
 
-/// Keys of rows and indexes that the stores have.
+/// Returns the number of row and index keys in the stores.
 async fn stored_keys(kv: &TransactionClient) -> Result<usize> {
     let mut snapshot = kv.snapshot(kv.current_timestamp().await?, TransactionOptions::new_optimistic());
     Ok(snapshot.scan_keys("t".to_owned().."u".to_owned(), 100_000).await?.count())
@@ -87,7 +87,7 @@ async fn a_dropped_table_comes_back_until_it_is_garbage() -> Result<()> {
     writer.query_drop("CREATE DATABASE g").await?;
     writer.query_drop("CREATE TABLE g.t (id INT PRIMARY KEY AUTO_INCREMENT, v INT, KEY (v))").await?;
     writer.query_drop("INSERT INTO g.t (v) VALUES (10), (20)").await?;
-    // What somebody reads is no garbage.
+    // Hold back GC with an open transaction.
     reader.query_drop("START TRANSACTION WITH CONSISTENT SNAPSHOT").await?;
     writer.query_drop("DROP TABLE g.t").await?;
     writer.query_drop("RECOVER TABLE g.t").await?;
@@ -109,7 +109,7 @@ async fn a_dropped_table_comes_back_until_it_is_garbage() -> Result<()> {
     tokio::time::sleep(Duration::from_secs(3)).await;
     let late = writer.query_drop("RECOVER TABLE g.gone").await;
     ensure!(matches!(&late, Err(mysql_async::Error::Server(e)) if e.code == 1105), "{late:?}");
-    // It is a table like others again.
+    // The recovered table is no longer subject to deletion by GC.
     let rows: Vec<i32> = writer.query("SELECT v FROM g.before_it ORDER BY id").await?;
     ensure!(rows == [10, 20, 30], "{rows:?}");
     drop((reader, writer));

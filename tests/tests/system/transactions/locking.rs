@@ -1,4 +1,5 @@
-//! Statements that change or lock rows while others do: every row is taken once, by one of them, and judged as it is then.
+//! Concurrent DML and locking reads. Each row is claimed by exactly one statement, which evaluates its latest
+//! version.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -16,7 +17,7 @@ fn code(result: &std::result::Result<(), mysql_async::Error>) -> Option<u16> {
     }
 }
 
-/// Rows that an index counts, and those that the table has.
+/// Counts the rows through an index and through a table scan.
 async fn by_index_and_rows(conn: &mut Conn, table: &str, index: &str, column: &str) -> Result<(i64, i64)> {
     let by_index = format!("SELECT COUNT(*) FROM {table} FORCE INDEX ({index}) WHERE {column} > -1");
     let by_rows = format!("SELECT COUNT(*) FROM {table} IGNORE INDEX ({index}) WHERE {column} + 0 > -1");
@@ -25,7 +26,7 @@ async fn by_index_and_rows(conn: &mut Conn, table: &str, index: &str, column: &s
     Ok((by_index.context("a count")?, by_rows.context("a count")?))
 }
 
-/// A join that finds a row twice changes it once, and its index entry with it.
+/// A row that a join matches twice is updated once, along with its index entry.
 #[tokio::test]
 async fn a_row_that_a_join_finds_twice_is_changed_once() -> Result<()> {
     let db = Playground::start()?;
@@ -48,7 +49,8 @@ async fn a_row_that_a_join_finds_twice_is_changed_once() -> Result<()> {
     Ok(())
 }
 
-/// A statement that writes while it still reads does not meet its own rows, whatever the transaction wrote before.
+/// A statement that writes while it reads does not see its own writes (the Halloween problem), whatever the
+/// transaction wrote before.
 #[tokio::test]
 async fn a_statement_does_not_meet_its_own_writes() -> Result<()> {
     let db = Playground::start()?;
@@ -82,7 +84,7 @@ async fn a_statement_does_not_meet_its_own_writes() -> Result<()> {
 const JOBS: i64 = 60;
 const WORKERS: i64 = 4;
 
-/// Takes jobs until there is none; answers which.
+/// Claims jobs until none is left. Returns their ids.
 async fn work(mut conn: Conn, worker: i64, isolation: &str, select: &str) -> Result<Vec<i64>> {
     conn.query_drop(format!("SET SESSION TRANSACTION ISOLATION LEVEL {isolation}")).await?;
     let mut done = Vec::new();
@@ -101,7 +103,8 @@ async fn work(mut conn: Conn, worker: i64, isolation: &str, select: &str) -> Res
     }
 }
 
-/// Four workers share a queue: each job is handed out once, and nobody hears "nothing" while jobs are left.
+/// Four workers share a queue. Each job is claimed once, and no worker gets an empty result while jobs
+/// remain.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_job_queue_hands_out_each_job_once() -> Result<()> {
     let db = Playground::start()?;
@@ -140,7 +143,7 @@ async fn a_job_queue_hands_out_each_job_once() -> Result<()> {
     Ok(())
 }
 
-/// What others have locked is refused, skipped or waited for, also without a transaction.
+/// Locked rows cause an error, are skipped or are waited for, also in autocommit statements.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn locked_rows_are_refused_or_skipped_as_asked() -> Result<()> {
     let db = Playground::start()?;
@@ -173,7 +176,7 @@ async fn locked_rows_are_refused_or_skipped_as_asked() -> Result<()> {
     }
     holder.query_drop("COMMIT").await?;
     conn.query_drop("SELECT * FROM t FOR UPDATE NOWAIT").await?;
-    // Keys that are not there can be locked; ranges cannot.
+    // Missing keys can be locked, but there are no gap locks.
     holder.query_drop("BEGIN; SELECT * FROM t WHERE id = 9 FOR UPDATE").await?;
     holder.query_drop("SELECT * FROM t WHERE u = 90 FOR UPDATE").await?;
     holder.query_drop("SELECT * FROM t WHERE id > 5 FOR UPDATE").await?;
@@ -187,7 +190,8 @@ async fn locked_rows_are_refused_or_skipped_as_asked() -> Result<()> {
     Ok(())
 }
 
-/// An UPDATE that waited for a row judges its whole condition again: also what an index range has decided.
+/// An UPDATE that waited for a row re-evaluates its whole condition, including the part covered by an index
+/// range.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_condition_is_judged_again_after_a_wait() -> Result<()> {
     let db = Playground::start()?;
@@ -215,7 +219,7 @@ async fn a_condition_is_judged_again_after_a_wait() -> Result<()> {
     Ok(())
 }
 
-/// Under READ COMMITTED a row that does not match any more once its lock has come is free again.
+/// Under READ COMMITTED, a row that no longer matches after its lock is acquired is unlocked again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn read_committed_keeps_no_lock_of_rows_that_do_not_match() -> Result<()> {
     let db = Playground::start()?;
@@ -244,7 +248,7 @@ async fn read_committed_keeps_no_lock_of_rows_that_do_not_match() -> Result<()> 
     Ok(())
 }
 
-/// Shared locks keep a row as it is, for several at once; whoever wants to change it waits for all others.
+/// Several transactions can hold a shared lock on a row. A writer waits for all the others.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn for_share_shares() -> Result<()> {
     let db = Playground::start()?;
@@ -272,8 +276,8 @@ async fn for_share_shares() -> Result<()> {
     Ok(())
 }
 
-/// READ COMMITTED locks what is there: a row that was looked for and not found can be inserted by others. REPEATABLE READ keeps it away.
-/// A lone statement waits for locks as long as any other.
+/// READ COMMITTED locks only existing rows, so others can insert a row that was not found. REPEATABLE READ
+/// blocks the insert. An autocommit statement has the same lock wait timeout as any other.
 #[tokio::test]
 async fn what_is_not_there_is_locked_under_repeatable_read_only() -> Result<()> {
     let db = Playground::start()?;
@@ -299,7 +303,8 @@ async fn what_is_not_there_is_locked_under_repeatable_read_only() -> Result<()> 
     Ok(())
 }
 
-/// The victim of a deadlock gets the error and nothing of its transaction stays: its last statement is not run again without the others.
+/// A deadlock victim gets the error and its whole transaction is rolled back. Its last statement is not
+/// retried on its own.
 #[tokio::test]
 async fn the_victim_of_a_deadlock_leaves_nothing() -> Result<()> {
     let db = Playground::start()?;

@@ -1,4 +1,4 @@
-//! SERIALIZABLE: whatever transactions do at the same time, it could have been done by one after the other.
+//! SERIALIZABLE isolation: concurrent transactions are equivalent to some serial order.
 
 use anyhow::{Result, bail, ensure};
 use mysql_async::prelude::Queryable;
@@ -8,12 +8,12 @@ use rutile_tests::process::Playground;
 const CLIENTS: usize = 4;
 const ROUNDS: usize = 6;
 
-/// Whether the transaction has to be done again.
+/// Returns whether the transaction must be retried.
 fn is_deadlock(error: &Error) -> bool {
     matches!(error, Error::Server(error) if error.code == 1213)
 }
 
-/// Repeats a transaction until it is committed.
+/// Retries a transaction until it commits.
 async fn commit_at_last(conn: &mut Conn, statements: &[String]) -> Result<()> {
     'again: for _ in 0..1000 {
         conn.query_drop("BEGIN").await?;
@@ -38,8 +38,8 @@ async fn serializable(db: &Playground, database: &str) -> Result<Conn> {
     Ok(conn)
 }
 
-/// Each transaction counts the rows and adds one that says how many there were: one after the other, no two say the same. Nothing but
-/// the range that was read tells them of each other.
+/// Each transaction counts the rows and inserts one that holds the count. In a serial order, all counts
+/// differ. The transactions conflict only through the range that they read.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nobody_inserts_into_what_was_counted() -> Result<()> {
     let mut db = Playground::start()?;
@@ -56,7 +56,7 @@ async fn nobody_inserts_into_what_was_counted() -> Result<()> {
                 let count = "SELECT COUNT(*) FROM seen WHERE at_a_time IS NOT NULL INTO @seen".to_owned();
                 let insert = format!("INSERT INTO seen VALUES ({id}, @seen, NULL)");
                 commit_at_last(&mut conn, &[count, insert]).await?;
-                // A lone statement is a transaction, too.
+                // An autocommit statement is serializable too.
                 let lone = format!("INSERT INTO seen SELECT {}, NULL, COUNT(alone) FROM seen", 1000 + id);
                 while let Err(error) = conn.query_drop(&lone).await {
                     ensure!(is_deadlock(&error), "{lone}: {error}");
@@ -76,7 +76,8 @@ async fn nobody_inserts_into_what_was_counted() -> Result<()> {
     db.stop()
 }
 
-/// Two that each read what the other one writes cannot both commit; one that only reads is not held up by what comes later.
+/// Two transactions that each read what the other writes cannot both commit. A read-only transaction is not
+/// affected by later writes.
 #[tokio::test]
 async fn no_write_skew() -> Result<()> {
     let mut db = Playground::start()?;
@@ -98,7 +99,7 @@ async fn no_write_skew() -> Result<()> {
     reader.query_drop("COMMIT").await?;
     let rows: Vec<u64> = conn.query("SELECT COUNT(*) FROM s.a UNION ALL SELECT COUNT(*) FROM s.b").await?;
     ensure!(rows == [0, 1], "{rows:?}");
-    // The connection goes on.
+    // The connection remains usable.
     two.query_drop("BEGIN; SELECT * FROM b; INSERT INTO a VALUES (1); COMMIT").await?;
     db.stop()
 }

@@ -1,4 +1,5 @@
-//! A commit whose answer is lost: the client hears the truth, or that it is not known; and nothing happens twice.
+//! Commits whose response is lost. The client gets the true result or an undetermined error, and nothing is
+//! applied twice.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -12,18 +13,18 @@ use rutile_tests::cluster::Cluster;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-/// What a proxy does, shared with the test.
+/// Fault injection state of the proxy, shared with the test.
 #[derive(Default)]
 struct Rules {
-    /// Requests pass, answers do not; set by the first request that contains the needle.
+    /// Forward requests but drop responses. Set by the first request that contains the needle.
     swallow: AtomicBool,
-    /// Nobody gets through, and connections are refused.
+    /// Close all connections and reject new ones.
     down: AtomicBool,
-    /// Requests with the needle that passed.
+    /// Number of forwarded requests that contained the needle.
     seen: AtomicUsize,
-    /// Pieces of answers that did not.
+    /// Number of dropped response chunks.
     swallowed: AtomicUsize,
-    /// Swallow from the first request on that contains this.
+    /// Byte pattern that triggers dropping responses.
     needle: std::sync::Mutex<Option<Vec<u8>>>,
 }
 
@@ -50,7 +51,7 @@ impl Rules {
     }
 }
 
-/// Between SQL servers and a store.
+/// A TCP proxy between the SQL servers and a store.
 async fn proxy(listener: TcpListener, store: SocketAddr, rules: Arc<Rules>) {
     while let Ok((client, _)) = listener.accept().await {
         if rules.down.load(Ordering::SeqCst) {
@@ -90,7 +91,7 @@ async fn pass(mut client: TcpStream, store: SocketAddr, rules: Arc<Rules>) -> st
     }
 }
 
-/// One store that all others know under the address of a proxy, and a SQL server with a table.
+/// Starts a store that advertises the proxy's address, and a SQL server with a table.
 async fn behind_proxy() -> Result<(Cluster, Arc<Rules>, Conn)> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let (port, rules) = (listener.local_addr()?.port(), Arc::new(Rules::default()));
@@ -106,7 +107,7 @@ async fn behind_proxy() -> Result<(Cluster, Arc<Rules>, Conn)> {
     Ok((cluster, rules, conn))
 }
 
-/// Waits until the request that carries the needle has passed, and an answer of the store has not.
+/// Waits until the request with the needle has been forwarded and a response has been dropped.
 async fn swallowed(rules: &Rules) -> Result<()> {
     let begun = Instant::now();
     while rules.seen.load(Ordering::SeqCst) == 0 || rules.swallowed.load(Ordering::SeqCst) == 0 {
@@ -130,11 +131,11 @@ async fn an_answer_that_never_comes_is_not_taken_for_a_failure() -> Result<()> {
     });
     swallowed(&rules).await?;
     rules.down.store(true, Ordering::SeqCst);
-    for (what, task) in [("COMMIT", commits), ("a lone UPDATE", lone)] {
+    for (what, task) in [("COMMIT", commits), ("an autocommit UPDATE", lone)] {
         let (result, mut conn) = task.await?;
-        let error = result.err().with_context(|| format!("{what} was answered with success"))?;
+        let error = result.err().with_context(|| format!("{what} reported success"))?;
         let mysql_async::Error::Server(said) = &error else { anyhow::bail!("{what}: {error}") };
-        // What was still reading when the answers ceased has not sent anything, and says so.
+        // A statement that was still reading when responses stopped has sent no commit, and reports that.
         let unsent = what != "COMMIT" && said.code == 9005;
         if unsent {
             continue;
@@ -147,10 +148,10 @@ async fn an_answer_that_never_comes_is_not_taken_for_a_failure() -> Result<()> {
             "{what}: {next:?}"
         );
     }
-    // The network is back: the truth can be seen, and nothing happened twice.
+    // After the network recovers, the outcome is visible and nothing was applied twice.
     rules.reset();
     let rows: Vec<i64> = conn.query("SELECT n FROM d.t ORDER BY id").await?;
-    println!("what came of the two: {rows:?}");
+    println!("outcome of both commits: {rows:?}");
     ensure!(rows.len() == 2 && rows.iter().all(|n| *n == 0 || *n == 1), "{rows:?}");
     drop(conn);
     Ok(())
@@ -181,7 +182,7 @@ async fn a_network_that_comes_back_brings_the_true_result() -> Result<()> {
         tokio::time::sleep(Duration::from_millis(300)).await;
         rules.reset();
         let (result, mut other) = task.await?;
-        // It may have to repeat the commit; each time it was the same one.
+        // The commit may have been retried, but it is idempotent.
         result.with_context(|| format!("round {round}"))?;
         sum += 1;
         let n: Option<i64> = conn.query_first("SELECT n FROM d.t WHERE id = 1").await?;

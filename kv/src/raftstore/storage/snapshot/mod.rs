@@ -1,8 +1,10 @@
-//! A region's snapshot: a consistent view of the engine at the sender, chunks with checksums on the way, table files at the receiver.
+//! Raft snapshots of a region: an engine snapshot at the sender, checksummed chunks on the wire, and SST
+//! files at the receiver.
 //!
-//! A chunk: crc32 of the rest (4 B, LE) · column family (1 B) · entries, each length of key · key · length of value · value
-//! (lengths as varints). Keys are data keys and ascend within a column family. The last chunk has the family [`END`] and holds how many
-//! entries there were of each family (3 × 8 B, LE).
+//! Chunk layout: CRC32 of the rest (4 bytes, little-endian) | column family (1 byte) | entries. Each entry is
+//! key length | key | value length | value, with varint lengths. Keys are data keys, ascending within a
+//! column family. The last chunk has the family byte `END` and holds the entry count of each column family (3
+//! × 8 bytes, little-endian).
 
 mod receive;
 
@@ -23,14 +25,14 @@ use crate::raftstore::registry::data_range;
 pub(crate) use receive::SnapshotFiles;
 pub use receive::receive;
 
-/// A chunk is sent when it is this large.
+/// Target size of a chunk.
 const CHUNK_SIZE_BYTES: usize = 512 << 10;
-/// Version of the form of chunks.
+/// Version of the chunk format.
 const VERSION: u64 = 1;
 /// Family byte of the last chunk.
 const END: u8 = 0xFF;
 
-/// What a snapshot is sent from; holds a view of the engine as long as it lives.
+/// The data source of an outgoing snapshot. Holds an engine snapshot for as long as it lives.
 #[derive(Clone)]
 pub struct SnapshotSource {
     snapshot: Arc<EngineSnapshot>,
@@ -39,7 +41,8 @@ pub struct SnapshotSource {
 }
 
 impl SnapshotSource {
-    /// A snapshot of a region as it is applied now, and its raft form. `None` if the region is not there or is about to be merged.
+    /// Takes a snapshot of a region's applied state and builds its Raft message. Returns `None` if the region
+    /// is absent or merging.
     pub(crate) fn take(engine: &Engine, region_id: RegionId) -> Result<Option<(Self, eraftpb::Snapshot)>> {
         let snapshot = Arc::new(engine.snapshot());
         let state = snapshot.get(Cf::Raft, &keys::region_state(region_id))?;
@@ -78,14 +81,14 @@ impl SnapshotSource {
         self.snapshot.iter(cf, options)
     }
 
-    /// The chunks, in order, read as they are asked for.
+    /// Returns an iterator that lazily reads the chunks in order.
     #[must_use]
     pub fn chunks(self) -> Chunks {
         Chunks { source: self, cf: 0, iter: None, counts: [0; 3], ended: false }
     }
 }
 
-/// The chunks of a snapshot.
+/// Iterator over the chunks of a snapshot.
 pub struct Chunks {
     source: SnapshotSource,
     cf: usize,

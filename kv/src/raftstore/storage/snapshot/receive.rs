@@ -1,4 +1,4 @@
-//! Receives a snapshot: verifies every chunk and writes what it holds into table files beside the engine.
+//! Snapshot receiver: verifies each chunk and writes its entries to SST files next to the engine's directory.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,7 +12,7 @@ use rutile_proto::raft_serverpb::{RaftMessage, RaftSnapshotData};
 use super::{END, VERSION};
 use crate::engine::{Cf, Engine, Error, Result, SstOptions, SstWriter};
 
-/// Makes names of unfinished files unique.
+/// Counter that makes temporary file names unique.
 static NEXT: AtomicU64 = AtomicU64::new(0);
 
 /// The files of one received snapshot.
@@ -23,7 +23,7 @@ pub(crate) struct SnapshotFiles {
 }
 
 impl SnapshotFiles {
-    /// Of a snapshot of a region at an index and term.
+    /// Names the files of a region's snapshot at `index` and `term`.
     pub(crate) fn new(engine: &Engine, region_id: RegionId, index: u64, term: u64) -> Self {
         Self { dir: dir(engine), stem: format!("{region_id}-{term}-{index}") }
     }
@@ -32,7 +32,7 @@ impl SnapshotFiles {
         self.dir.join(format!("{}.{cf}.sst", self.stem))
     }
 
-    /// The files of the column families that hold something; an error when one is missing.
+    /// Returns the files of the non-empty column families, or an error if one is missing.
     pub(crate) fn of(&self, data: &RaftSnapshotData) -> Result<Vec<(Cf, PathBuf)>> {
         let file = |name: &String| {
             let path = self.path(name);
@@ -54,7 +54,7 @@ impl SnapshotFiles {
         }
     }
 
-    /// Removes all files but those of `keep`, at start.
+    /// Removes all snapshot files except those of `keep`. Called at startup.
     pub(crate) fn remove_others(engine: &Engine, keep: &[SnapshotFiles]) {
         let Ok(entries) = std::fs::read_dir(dir(engine)) else { return };
         for entry in entries.flatten() {
@@ -71,8 +71,13 @@ fn dir(engine: &Engine) -> PathBuf {
     engine.dir().with_file_name("snap")
 }
 
-/// Takes a snapshot's chunks and returns when its files are complete and on disk; the message may then be given to raft. Blocks.
-/// An error leaves no files behind; it names what was wrong.
+/// Receives the chunks of a snapshot and blocks until its files are complete and synced. The message may then
+/// be passed to Raft.
+///
+/// # Errors
+///
+/// Fails if the snapshot is malformed, truncated or corrupt, or cannot be written. No temporary files are
+/// left behind.
 pub fn receive(
     engine: &Engine,
     message: &RaftMessage,
@@ -109,7 +114,7 @@ fn sync_dir(dir: &Path) -> std::result::Result<(), String> {
     std::fs::File::open(dir).and_then(|d| d.sync_all()).map_err(|e| e.to_string())
 }
 
-/// Writes one file per column family; returns which.
+/// Writes one file per column family and returns the column families written.
 fn write_files(
     engine: &Engine,
     chunks: impl Iterator<Item = Bytes>,
@@ -153,7 +158,7 @@ fn write_files(
     Err("the snapshot was not sent to its end".to_owned())
 }
 
-/// Verifies a chunk and returns its family.
+/// Verifies a chunk's checksum and returns its column family byte.
 fn open_chunk(chunk: &mut Bytes) -> std::result::Result<u8, String> {
     if chunk.len() < 5 {
         return Err("a chunk of a snapshot is too short".to_owned());

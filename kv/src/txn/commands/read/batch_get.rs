@@ -1,4 +1,4 @@
-//! KvBatchGet.
+//! The `KvBatchGet` command.
 
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::{BatchGetRequest, BatchGetResponse, KvPair};
@@ -14,7 +14,7 @@ use crate::txn::error::{Error, Result};
 use crate::txn::read::replica::ReadScope;
 use crate::txn::scheduler::{Scheduler, key_not_in_region};
 
-/// All of them from memory.
+/// Reads all keys from the version cache.
 fn known_pairs(
     cache: &VersionCache,
     flow: &Flow,
@@ -38,7 +38,11 @@ fn known_pairs(
 }
 
 impl Scheduler {
-    /// Several keys at one timestamp; those found, in request order, and those locked.
+    /// Reads several keys at one timestamp. Returns the keys that exist or are locked, in request order.
+    ///
+    /// # Errors
+    ///
+    /// Fails on a region or storage error, a rejected timestamp, or a blocking in-flight lock.
     pub async fn batch_get(&self, req: &BatchGetRequest) -> Result<BatchGetResponse> {
         let ctx = req.context.clone().unwrap_or_default();
         let options = ReadOptions::from_context(&ctx, Timestamp(req.version));

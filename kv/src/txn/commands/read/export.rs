@@ -1,4 +1,4 @@
-//! Export.
+//! The `Export` command.
 
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::export_request::Content;
@@ -13,7 +13,13 @@ use crate::txn::read::replica::ReadScope;
 use crate::txn::scheduler::{Scheduler, key_not_in_region};
 
 impl Scheduler {
-    /// A sorted file of a range. It is a read like any other: nothing commits there at or before its timestamp afterwards.
+    /// Exports a range as a sorted file. As with any read, nothing can commit in the range at or below its
+    /// timestamp afterwards.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the range is invalid, a key is locked or `since` is below the GC safe point, or on a region
+    /// error.
     pub async fn export(&self, req: &ExportRequest) -> Result<ExportResponse> {
         if req.start_key >= req.end_key || req.since > req.version {
             return Err(Error::InvalidRequest("an export ends before it begins".to_owned()));

@@ -1,4 +1,4 @@
-//! KvGet.
+//! The `KvGet` command.
 
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::{GetRequest, GetResponse};
@@ -11,7 +11,11 @@ use crate::txn::read::replica::ReadScope;
 use crate::txn::scheduler::{Scheduler, key_not_in_region};
 
 impl Scheduler {
-    /// One key at one timestamp.
+    /// Reads one key at a timestamp.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `KeyIsLocked` or `BelowSafePoint`, or on a region or storage error.
     pub async fn get(&self, req: &GetRequest) -> Result<GetResponse> {
         let ctx = req.context.clone().unwrap_or_default();
         let options = ReadOptions::from_context(&ctx, Timestamp(req.version));

@@ -7,10 +7,10 @@ mod mvcc_get_by_key;
 mod scan;
 mod scan_lock;
 
-/// Scans of more pairs than this leave the async threads.
+/// Scans of more pairs than this run on a blocking thread.
 const INLINE_SCAN_LIMIT: u32 = 512;
 
-/// What `max_bytes` of a request allows.
+/// Converts a request's `max_bytes` to a limit. Zero means unlimited.
 fn bytes_max(wanted: u64) -> usize {
     if wanted == 0 { usize::MAX } else { usize::try_from(wanted).unwrap_or(usize::MAX) }
 }

@@ -1,4 +1,4 @@
-//! MvccGetByKey: everything stored under one key, for people who debug.
+//! The `MvccGetByKey` command, which returns all records of one key for debugging.
 
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::{
@@ -11,7 +11,11 @@ use crate::txn::error::Result;
 use crate::txn::scheduler::{Scheduler, key_not_in_region};
 
 impl Scheduler {
-    /// Lock, versions (newest first) and values of a key.
+    /// Returns the lock, write records (newest first) and long values of a key.
+    ///
+    /// # Errors
+    ///
+    /// Fails on a region or storage error.
     pub async fn mvcc_get_by_key(&self, req: &MvccGetByKeyRequest) -> Result<MvccGetByKeyResponse> {
         let ctx = req.context.clone().unwrap_or_default();
         let key = Key::from_raw(&req.key);

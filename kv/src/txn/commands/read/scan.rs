@@ -1,4 +1,4 @@
-//! KvScan.
+//! The `KvScan` command.
 
 use std::sync::Arc;
 
@@ -21,7 +21,8 @@ use crate::txn::read::replica::ReadScope;
 use crate::txn::scheduler::Scheduler;
 
 impl Scheduler {
-    /// The journal of a snapshot's region. If there was none, it knows what is committed from now on.
+    /// Returns the change journal of the snapshot's region. A newly created journal covers commits from now
+    /// on.
     pub(super) async fn journal(&self, snapshot: &RegionSnapshot) -> Option<Arc<Journal>> {
         let journal = snapshot.changed()?.journal();
         if journal.is_new() {
@@ -30,8 +31,12 @@ impl Scheduler {
         Some(journal)
     }
 
-    /// A range at one timestamp. A page shorter than `limit` says that the region's part of the range is exhausted, unless the
-    /// request bounds its bytes and the answer says that it was cut short.
+    /// Scans a range at a timestamp. Fewer than `limit` pairs means that the region's part of the range is
+    /// exhausted, unless the response is marked `cut_short` by the byte limit.
+    ///
+    /// # Errors
+    ///
+    /// Fails on a region or storage error, a rejected timestamp, or a blocking in-flight lock.
     pub async fn scan(&self, req: &ScanRequest) -> Result<ScanResponse> {
         let ctx = req.context.clone().unwrap_or_default();
         let mut options = ReadOptions::from_context(&ctx, Timestamp(req.version));
@@ -73,7 +78,7 @@ impl Scheduler {
     }
 }
 
-/// Runs a long scan where it holds up nobody.
+/// Runs a long scan off the async threads.
 pub(super) async fn blocking<T: Send + 'static>(
     priority: CommandPri,
     work: impl FnOnce() -> T + Send + 'static,
@@ -85,7 +90,7 @@ pub(super) async fn blocking<T: Send + 'static>(
     done.map_err(|e| Error::InvalidRequest(format!("scan stopped: {e}")))
 }
 
-/// The keys of a range that changed after a timestamp.
+/// Returns the keys in a range that changed after a timestamp.
 async fn changed_keys(
     snapshot: RegionSnapshot,
     journal: Option<Arc<Journal>>,
@@ -112,7 +117,7 @@ async fn changed_keys(
     }
 }
 
-/// Where a page ends.
+/// The limits of one page of results.
 #[derive(Clone, Copy)]
 struct Page {
     limit: usize,
@@ -125,10 +130,10 @@ impl Page {
     }
 }
 
-/// Pairs, and whether they end for the sake of their bytes.
+/// A page of pairs, and whether the byte limit cut it short.
 type Pairs = (Vec<KvPair>, bool);
 
-/// The pairs of a page from memory.
+/// Reads a page from the version cache.
 fn known_pairs(
     cache: &VersionCache,
     flow: &Flow,
@@ -150,7 +155,7 @@ fn known_pairs(
     Ok((pairs, cut_short))
 }
 
-/// The pairs of a page without locks; the error of one of the locks otherwise.
+/// Reads a page on the fast path. Fails if the page covers a blocking lock.
 fn visited_pairs(
     snapshot: &RegionSnapshot,
     lower: &[u8],

@@ -1,4 +1,4 @@
-//! KvScanLock.
+//! The `KvScanLock` command.
 
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::{ScanLockRequest, ScanLockResponse};
@@ -12,7 +12,11 @@ use crate::txn::read::encoded_bound;
 use crate::txn::scheduler::Scheduler;
 
 impl Scheduler {
-    /// The locks of transactions that began at or before `max_version`, of every kind.
+    /// Returns the locks, of every type, of transactions that started at or before `max_version`.
+    ///
+    /// # Errors
+    ///
+    /// Fails on a region or storage error, a future timestamp, or a blocking in-flight lock.
     pub async fn scan_lock(&self, req: &ScanLockRequest) -> Result<ScanLockResponse> {
         let ctx = req.context.clone().unwrap_or_default();
         let max_ts = Timestamp(req.max_version);

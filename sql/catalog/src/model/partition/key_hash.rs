@@ -1,5 +1,5 @@
-//! MySQL's hash of a row's columns, by which PARTITION BY KEY divides a table: each column goes in as MySQL stores it, so that the same rows
-//! are in the same partitions.
+//! MySQL's row hash for PARTITION BY KEY. Each column is hashed in MySQL's storage format, so rows land in
+//! the same partitions as in MySQL.
 
 use rutile_expr::index_key;
 use rutile_expr::types::field_type::Family;
@@ -7,19 +7,19 @@ use rutile_expr::types::{Collation, Datum, Decimal, FieldType, MysqlType, Time};
 
 const FNV_OFFSET: u64 = 14_695_981_039_346_656_037;
 const FNV_PRIME: u64 = 1_099_511_628_211;
-/// Added to what DATETIME and TIME are packed to, so that bytes order as values do.
+/// Offset added to packed DATETIME and TIME values so that byte order matches value order.
 const DATETIME_OFFSET: u64 = 0x80_0000_0000;
 const TIME_OFFSET: i64 = 0x80_0000;
 
-/// The weights of latin1_swedish_ci from À on; lower case has those of upper case.
+/// Weights of `latin1_swedish_ci` starting at À. Lowercase letters share the uppercase weights.
 const LATIN1_LETTERS: [u8; 32] = [
     65, 65, 65, 65, 92, 91, 92, 67, 69, 69, 69, 69, 73, 73, 73, 73, 68, 78, 79, 79, 79, 79, 93, 215, 216, 85,
     85, 85, 89, 89, 222, 223,
 ];
-/// Of a space in the tables of Unicode 4.
+/// Weight of a space in the Unicode 4 collation tables.
 const SPACE_WEIGHT: u16 = 0x0209;
 
-/// The weight of a byte in latin1_swedish_ci.
+/// Returns the weight of a byte in `latin1_swedish_ci`.
 fn latin1_weight(byte: u8) -> u8 {
     match byte {
         b'a'..=b'z' => byte.to_ascii_uppercase(),
@@ -29,7 +29,7 @@ fn latin1_weight(byte: u8) -> u8 {
     }
 }
 
-/// Two numbers that every byte changes.
+/// Hash state: MySQL's `nr1` and `nr2`.
 pub struct KeyHash {
     first: u64,
     second: u64,
@@ -42,12 +42,12 @@ impl Default for KeyHash {
 }
 
 impl KeyHash {
-    /// The hash of what was added.
+    /// Returns the hash of the values added so far.
     pub fn finish(&self) -> u32 {
         self.first as u32
     }
 
-    /// Adds a number as it is stored, byte by byte as if it were a text in latin1: that is what MySQL does.
+    /// Hashes the stored bytes of a number as if they were a latin1 string, as MySQL does.
     fn number(&mut self, bytes: &[u8]) {
         let end = bytes.iter().rposition(|byte| *byte != b' ').map_or(0, |at| at + 1);
         self.bytes(bytes[..end].iter().copied().map(latin1_weight));
@@ -61,7 +61,7 @@ impl KeyHash {
         }
     }
 
-    /// Adds a column's value as it is stored.
+    /// Adds a column value in stored form to the hash.
     pub fn add(&mut self, value: &Datum, ty: &FieldType) {
         match (ty.family(), value) {
             (_, Datum::Null) => self.first ^= (self.first << 1) | 1,
@@ -94,7 +94,7 @@ impl KeyHash {
         }
     }
 
-    /// Equal texts add the same, whatever their case and accents.
+    /// Hashes a string so that strings that are equal under the collation hash equally.
     fn text(&mut self, text: &[u8], ty: &FieldType) {
         let collation = ty.collation;
         if collation == Collation::Binary {
@@ -105,7 +105,7 @@ impl KeyHash {
         }
         let mut text = text.to_vec();
         if ty.tp == MysqlType::Char {
-            // It is stored with its spaces, which count in these collations.
+            // CHAR is stored with trailing spaces, which are significant in NO PAD collations.
             let bytes_max = ty.flen as usize * collation.charset().char_bytes_max() as usize;
             text.resize(bytes_max.max(text.len()), b' ');
         }
@@ -117,7 +117,7 @@ impl KeyHash {
         self.first = hash;
     }
 
-    /// A text without its last spaces, by the weights of its characters.
+    /// Hashes a string, with trailing spaces already removed, by the weights of its characters.
     fn padded(&mut self, text: &str, collation: Collation) {
         let charset = collation.charset();
         if is_bytewise(collation) {
@@ -148,7 +148,7 @@ fn is_bytewise(collation: Collation) -> bool {
     collation.name().ends_with("_bin")
 }
 
-/// Bytes of an integer column.
+/// Returns the storage size of an integer, ENUM or SET column in bytes.
 fn width(ty: &FieldType) -> usize {
     let members = ty.elems.as_ref().map_or(0, |elems| elems.len());
     match ty.tp {
@@ -165,7 +165,8 @@ fn width(ty: &FieldType) -> usize {
     }
 }
 
-/// Nine digits in four bytes, what is left in as few as it needs: from the point outwards. Negative values have all bits turned.
+/// Encodes a DECIMAL in MySQL's binary format: four bytes per nine digits, counted outwards from the decimal
+/// point, with leftover digits in as few bytes as possible. Negative values have all bits inverted.
 fn decimal_bytes(value: &Decimal, ty: &FieldType) -> Vec<u8> {
     const BYTES: [usize; 10] = [0, 1, 1, 2, 2, 3, 3, 4, 4, 4];
     let (whole, scale) = (ty.flen as usize - usize::from(ty.decimals), usize::from(ty.decimals));
@@ -196,7 +197,7 @@ fn decimal_bytes(value: &Decimal, ty: &FieldType) -> Vec<u8> {
     bytes
 }
 
-/// A fraction of a second as it stands behind a value: as many bytes as the digits need.
+/// Encodes the fractional seconds that follow a temporal value, in as many bytes as the precision needs.
 fn fraction(micros: i64, fsp: u8) -> Vec<u8> {
     match fsp {
         0 => Vec::new(),

@@ -1,8 +1,8 @@
-//! How the rows of a table are divided among partitions.
+//! Partitioning metadata.
 //!
-//! Each partition, or subpartition where there are any, has keys of its own, under an id from the sequence of tables' ids. To whoever
-//! makes keys it is a table of the same definition under that id ([`TableInfo::physical_tables`]); names, statistics and
-//! AUTO_INCREMENT belong to the table as a whole.
+//! Each partition, or each subpartition if there are any, has its own key range under an ID from the table ID
+//! sequence. For key encoding it acts as a *physical table* with the same definition and that ID
+//! (`TableInfo::physical_tables`). Names, statistics and AUTO_INCREMENT belong to the logical table.
 
 pub(crate) mod key_hash;
 pub mod router;
@@ -16,68 +16,69 @@ use super::{InfoSchema, TableId, TableInfo};
 use rutile_error::{Error, Result};
 pub use rutile_parser::ast::PartitionMethod;
 
-/// The partitions of a table, and what decides which one a row belongs to.
+/// A table's partitions and partitioning function.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Partitioning {
     pub function: PartitionFunction,
-    /// How each partition is divided again.
+    /// The subpartitioning function.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sub: Option<PartitionFunction>,
     pub partitions: Vec<PartitionInfo>,
     pub written: Written,
-    /// The same of the subpartitions.
+    /// The form in which the subpartitions were declared.
     #[serde(default)]
     pub sub_written: Written,
-    /// Made when somebody first asks where rows belong.
+    /// The partition router, built on first use.
     #[serde(skip)]
     pub router: Derived<Arc<Router>>,
 }
 
-/// What a definition says of its partitions, which SHOW CREATE TABLE repeats.
+/// The form in which partitions were declared, which SHOW CREATE TABLE reproduces.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum Written {
     #[default]
     Each,
-    /// Their number; the names are p0, p1, …
+    /// Only the count was given; the names are p0, p1, …
     Number,
-    /// Nothing: there is one.
+    /// Nothing was given, so there is one partition.
     Nothing,
 }
 
-/// What a row's partition is computed from.
+/// A partitioning method and its input.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartitionFunction {
     pub method: PartitionMethod,
     pub by: PartitionBy,
 }
 
+/// The input of a partitioning function.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PartitionBy {
-    /// The text of an expression that gives integers.
+    /// SQL text of an integer expression.
     Expr(String),
-    /// Names; none are those of the primary key.
+    /// Column names. An empty list means the primary key columns.
     Columns(Vec<String>),
 }
 
 /// A partition or subpartition.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct PartitionInfo {
-    /// What its keys begin with; 0 if subpartitions have the rows.
+    /// Physical table ID; 0 if the rows are stored in subpartitions.
     pub id: TableId,
     pub name: String,
     #[serde(default, skip_serializing_if = "PartitionValues::is_none")]
     pub values: PartitionValues,
-    /// Options that SHOW CREATE TABLE repeats, in its order.
+    /// Options in the order of SHOW CREATE TABLE.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub options: Vec<(String, String)>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub subpartitions: Vec<PartitionInfo>,
-    /// The definition under which its keys are made.
+    /// Cached physical table definition.
     #[serde(skip)]
     table: Derived<TableInfo>,
 }
 
-/// Which values a partition is for.
+/// The VALUES clause of a partition.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum PartitionValues {
     #[default]
@@ -88,13 +89,14 @@ pub enum PartitionValues {
     In(Vec<Vec<PartitionValue>>),
 }
 
+/// One value in a partition's VALUES clause.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PartitionValue {
     Null,
     MaxValue,
     Number(String),
     Text(String),
-    /// Of a binary string, in hexadecimal.
+    /// A binary string in hexadecimal.
     Bytes(String),
 }
 
@@ -105,7 +107,7 @@ impl PartitionValues {
 }
 
 impl PartitionInfo {
-    /// A partition that has no keys yet.
+    /// Creates a partition without an ID.
     pub fn new(name: String, values: PartitionValues) -> PartitionInfo {
         PartitionInfo {
             id: TableId(0),
@@ -119,7 +121,7 @@ impl PartitionInfo {
 }
 
 impl Partitioning {
-    /// Those with keys of their own, partition by partition: a place in this order tells them apart.
+    /// Returns the physical partitions in order. A position in this order identifies a physical partition.
     pub fn physical(&self) -> impl Iterator<Item = &PartitionInfo> {
         self.partitions.iter().flat_map(|partition| match partition.subpartitions.as_slice() {
             [] => std::slice::from_ref(partition),
@@ -127,18 +129,18 @@ impl Partitioning {
         })
     }
 
-    /// Subpartitions of each partition; 1 if they are not divided again.
+    /// Returns the number of subpartitions per partition, or 1 without subpartitioning.
     pub fn parts_each(&self) -> usize {
         self.partitions.first().map_or(1, |partition| partition.subpartitions.len().max(1))
     }
 
-    /// The one at a place in that order.
+    /// Returns the physical partition at `position`.
     pub fn at(&self, place: usize) -> &PartitionInfo {
         let partition = &self.partitions[place / self.parts_each()];
         partition.subpartitions.get(place % self.parts_each()).unwrap_or(partition)
     }
 
-    /// The same to be changed.
+    /// Returns the physical partition at `position`, mutably.
     pub fn at_mut(&mut self, place: usize) -> &mut PartitionInfo {
         let each = self.parts_each();
         let partition = &mut self.partitions[place / each];
@@ -148,7 +150,7 @@ impl Partitioning {
         }
     }
 
-    /// The places, among those with keys, of what has this name.
+    /// Returns the physical positions covered by the partition or subpartition with this name.
     pub fn places_of(&self, name: &str) -> Option<std::ops::Range<usize>> {
         let each = self.parts_each();
         let same = |info: &PartitionInfo| info.name.to_lowercase() == name.to_lowercase();
@@ -159,7 +161,7 @@ impl Partitioning {
         Some(at..at + 1)
     }
 
-    /// Gives every partition keys of its own, under the ids from this one on.
+    /// Assigns consecutive IDs, starting at `first`, to all physical partitions.
     pub fn renumber(&mut self, first: i64) {
         let physical = self.partitions.iter_mut().flat_map(|partition| match partition.subpartitions.len() {
             0 => std::slice::from_mut(partition),
@@ -172,12 +174,12 @@ impl Partitioning {
 }
 
 impl TableInfo {
-    /// Ids that it takes: its own and its partitions'.
+    /// Returns the number of IDs that the table needs: its own and one per physical partition.
     pub fn ids_taken(&self) -> i64 {
         1 + self.partitioning.as_ref().map_or(0, |partitioning| partitioning.physical().count() as i64)
     }
 
-    /// Becomes another table, with ids from this one on.
+    /// Assigns new consecutive IDs, starting at `first`, to the table and its partitions.
     pub fn renumber(&mut self, first: TableId) {
         self.id = first;
         if let Some(partitioning) = &mut self.partitioning {
@@ -185,7 +187,7 @@ impl TableInfo {
         }
     }
 
-    /// Gives ids to partitions that have none.
+    /// Assigns IDs to partitions that have none.
     pub fn number_new_partitions(&mut self, mut next_id: impl FnMut() -> i64) {
         let Some(partitioning) = &mut self.partitioning else { return };
         for place in 0..partitioning.physical().count() {
@@ -196,7 +198,7 @@ impl TableInfo {
         }
     }
 
-    /// Partitions with these ids are as if they had never had one.
+    /// Clears the IDs of the given partitions.
     pub fn forget_partitions(&mut self, ids: &[TableId]) {
         let Some(partitioning) = &mut self.partitioning else { return };
         for place in 0..partitioning.physical().count() {
@@ -207,13 +209,13 @@ impl TableInfo {
         }
     }
 
-    /// The ids that its rows and entries are under, and another table's are not.
+    /// Returns the physical IDs of this table that `other` does not have.
     pub fn ids_beside(&self, other: &TableInfo) -> Vec<TableId> {
         let others = other.physical_ids();
         self.physical_ids().into_iter().filter(|id| !others.contains(id)).collect()
     }
 
-    /// The ids that rows and entries are under.
+    /// Returns the IDs under which rows and index entries are stored.
     pub fn physical_ids(&self) -> Vec<TableId> {
         match &self.partitioning {
             Some(partitioning) => partitioning.physical().map(|partition| partition.id).collect(),
@@ -221,7 +223,11 @@ impl TableInfo {
         }
     }
 
-    /// The places of the partitions that a statement names; `None` if it names none.
+    /// Resolves the names of a PARTITION clause to physical positions. Returns `None` if there are no names.
+    ///
+    /// # Errors
+    ///
+    /// Returns `PartitionsOfPlainTable` if the table is not partitioned, or `UnknownPartition`.
     pub fn named_partitions(&self, names: &[String]) -> Result<Option<Arc<[usize]>>> {
         if names.is_empty() {
             return Ok(None);
@@ -235,20 +241,20 @@ impl TableInfo {
         Ok(Some(places.into()))
     }
 
-    /// What rows and entries are in: the table itself, or its partitions as tables.
+    /// Returns the physical tables: the table itself, or one per physical partition.
     pub fn physical_tables(&self) -> impl Iterator<Item = &TableInfo> {
         let whole = self.partitioning.is_none().then_some(self);
         let parts = self.partitioning.iter().flat_map(Partitioning::physical);
         whole.into_iter().chain(parts.map(|partition| self.physical(partition)))
     }
 
-    /// A partition as a table.
+    /// Returns the physical table of a partition.
     pub fn physical<'t>(&'t self, partition: &'t PartitionInfo) -> &'t TableInfo {
         let table = || TableInfo { id: partition.id, partitioning: None, ..self.clone() };
         partition.table.get_or_init(table)
     }
 
-    /// The partition whose keys have this id, or the table itself, as a table.
+    /// Returns the physical table with this ID: a partition or the table itself.
     pub fn physical_of(&self, id: TableId) -> Option<&TableInfo> {
         match &self.partitioning {
             Some(partitioning) => {
@@ -261,7 +267,7 @@ impl TableInfo {
 }
 
 impl InfoSchema {
-    /// The table, or the partition as a table, whose keys have this id.
+    /// Returns the physical table with this ID: a table or a partition.
     pub fn physical_table(&self, id: TableId) -> Option<&TableInfo> {
         match self.table_by_id(id) {
             Some((_, table)) => Some(table),
@@ -270,16 +276,17 @@ impl InfoSchema {
     }
 }
 
-/// What is computed once from what it is kept in: a copy, which may be changed, begins without it.
+/// A lazily computed value derived from its owner. A clone starts empty, because the cloned owner may be
+/// modified.
 pub struct Derived<T>(OnceLock<Box<T>>);
 
 impl<T> Derived<T> {
-    /// The value, computed now if it never was.
+    /// Returns the value, computing it on first use.
     pub fn get_or_init(&self, compute: impl FnOnce() -> T) -> &T {
         self.0.get_or_init(|| Box::new(compute()))
     }
 
-    /// The value if it was computed.
+    /// Returns the value if it has been computed.
     pub fn get(&self) -> Option<&T> {
         self.0.get().map(|value| &**value)
     }
@@ -305,6 +312,6 @@ impl<T> PartialEq for Derived<T> {
 
 impl<T> std::fmt::Debug for Derived<T> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Derived")
+        f.write_str("LazyCache")
     }
 }

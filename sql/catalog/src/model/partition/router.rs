@@ -1,7 +1,8 @@
-//! Which partition a row belongs to.
+//! Partition routing: maps a row to its partition.
 //!
-//! RANGE and LIST compare keys: the values of the columns, or that of the expression, in the memcomparable form that indexes have, so that one
-//! comparison of bytes follows the columns' types and collations. HASH and KEY compute the place.
+//! RANGE and LIST partitioning encode the column values, or the value of the expression, in the memcomparable
+//! index key format, so that a single byte comparison respects types and collations. HASH and KEY
+//! partitioning compute the partition number.
 
 use std::collections::HashMap;
 
@@ -16,29 +17,29 @@ use crate::model::partition::{PartitionMethod, PartitionValue, PartitionValues};
 use crate::model::timestamp::to_storage;
 use rutile_error::{Error, Result};
 
-/// Sorts behind every key that begins like it.
+/// A byte that sorts after every key with the same prefix.
 const AFTER_ALL: u8 = 0xFF;
 
-/// What a partitioning function looks at, bound over a row of the table.
+/// The input of a partitioning function, bound to the table's row layout.
 #[derive(Debug)]
 pub enum PartitionKey {
-    /// An integer.
+    /// An integer expression.
     Expr(Expr),
-    /// Offsets and types.
+    /// Column offsets and types.
     Columns(Vec<(usize, FieldType)>),
 }
 
-/// One level of a partitioning.
+/// One level of partitioning: partitions or subpartitions.
 #[derive(Debug)]
 pub struct Division {
     pub key: PartitionKey,
     pub places: Places,
 }
 
-/// How a key gives a place.
+/// The mapping from a partition key to a partition position.
 #[derive(Debug)]
 pub enum Places {
-    /// For each partition the key that is the first one behind it.
+    /// The exclusive upper bound of each partition.
     Range(Vec<Vec<u8>>),
     List(HashMap<Vec<u8>, usize>),
     Hash {
@@ -47,21 +48,23 @@ pub enum Places {
     },
 }
 
-/// Where the rows of a table belong. The same for every session: values are taken as they are stored, a TIMESTAMP in UTC.
+/// Routes rows to partitions. Routing is independent of the session because it uses stored values (TIMESTAMP
+/// in UTC).
 #[derive(Debug)]
 pub struct Router {
     pub top: Division,
     pub sub: Option<Division>,
-    /// Subpartitions of each partition.
+    /// Number of subpartitions per partition.
     pub parts_each: usize,
-    /// What expressions are computed under. Values that have no place among dates are NULL, without a word: who wrote them was told.
+    /// Context for evaluating partition expressions. Invalid dates silently evaluate to NULL; the writer has
+    /// already received a warning.
     pub eval: EvalContext,
-    /// Offsets of the TIMESTAMP columns that it looks at.
+    /// Offsets of the TIMESTAMP partitioning columns.
     zoned: Vec<usize>,
 }
 
 impl PartitionKey {
-    /// The types of the parts that keys are made of.
+    /// Returns the types of the key parts.
     pub fn types(&self) -> Vec<FieldType> {
         match self {
             PartitionKey::Expr(expr) => vec![integer_type(expr)],
@@ -69,7 +72,7 @@ impl PartitionKey {
         }
     }
 
-    /// The columns that it depends on.
+    /// Returns the offsets of the columns that the key depends on.
     pub fn offsets(&self) -> Vec<usize> {
         match self {
             PartitionKey::Expr(expr) => expr.columns(),
@@ -77,7 +80,7 @@ impl PartitionKey {
         }
     }
 
-    /// The key of a row.
+    /// Encodes the partition key of a row.
     fn of(&self, eval: &EvalContext, row: &[Datum]) -> Result<Vec<u8>> {
         let mut key = Vec::with_capacity(16);
         match self {
@@ -94,13 +97,13 @@ impl PartitionKey {
         Ok(key)
     }
 
-    /// The hash of a row.
+    /// Returns the partition hash of a row.
     fn hash(&self, eval: &EvalContext, row: &[Datum]) -> Result<i64> {
         match self {
             PartitionKey::Expr(expr) => Ok(match integer(eval, expr, row)? {
                 Datum::Int(value) => value,
                 Datum::UInt(value) => value as i64,
-                // As MySQL has it.
+                // MySQL hashes NULL as the minimum integer.
                 _ => i64::MIN,
             }),
             PartitionKey::Columns(columns) => {
@@ -112,12 +115,12 @@ impl PartitionKey {
     }
 }
 
-/// The type of an expression's values as keys have it.
+/// Returns the type used to encode the expression's values.
 fn integer_type(expr: &Expr) -> FieldType {
     FieldType { unsigned: expr.field_type().unsigned, ..FieldType::bigint() }
 }
 
-/// The value of the expression; what cannot be computed is NULL.
+/// Evaluates the expression. A non-integer result becomes NULL.
 fn integer(eval: &EvalContext, expr: &Expr, row: &[Datum]) -> Result<Datum> {
     let value = expr.eval_row(eval, row)?;
     let unsigned = expr.field_type().unsigned;
@@ -130,7 +133,12 @@ fn integer(eval: &EvalContext, expr: &Expr, row: &[Datum]) -> Result<Datum> {
 }
 
 impl Division {
-    /// `values`: those of the partitions, in order.
+    /// Builds one partitioning level. `values` holds the VALUES clause of each partition, in order.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a partition value cannot be converted to the key type, or a RANGE partition has no upper
+    /// bound.
     pub fn new(
         method: PartitionMethod,
         key: PartitionKey,
@@ -143,7 +151,7 @@ impl Division {
             PartitionMethod::Range => {
                 let ends = values.iter().map(|values| match values {
                     PartitionValues::LessThan(end) => encode_all(end, &types, eval),
-                    _ => Err(Error::internal("a RANGE partition has no end")),
+                    _ => Err(Error::internal("RANGE partition has no upper bound")),
                 });
                 Places::Range(ends.collect::<Result<_>>()?)
             }
@@ -165,7 +173,11 @@ impl Division {
         Ok(Division { key, places })
     }
 
-    /// The partition of a row; `None` if there is none for it.
+    /// Returns the position of the row's partition, or `None` if no partition matches.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the partition key cannot be evaluated or encoded.
     pub fn place(&self, eval: &EvalContext, row: &[Datum]) -> Result<Option<usize>> {
         match &self.places {
             Places::Range(ends) => {
@@ -186,14 +198,19 @@ impl Division {
     }
 }
 
-/// Of a power of two as many places as are needed, the hash's last bits say which; those that are not there fold back.
+/// LINEAR HASH: masks the hash with the next power of two, and folds positions beyond `count` back with half
+/// the mask.
 fn linear_place(hash: i64, count: usize) -> usize {
     let places = count.next_power_of_two();
     let place = hash as usize & (places - 1);
     if place < count { place } else { hash as usize & (places / 2 - 1) }
 }
 
-/// The key of values as they stand in a definition.
+/// Encodes the values of a partition definition as a key.
+///
+/// # Errors
+///
+/// Fails if a value cannot be converted to its type or encoded.
 pub fn encode_all(values: &[PartitionValue], types: &[FieldType], eval: &EvalContext) -> Result<Vec<u8>> {
     let mut key = Vec::with_capacity(16);
     for (value, ty) in values.iter().zip(types) {
@@ -208,14 +225,18 @@ pub fn encode_all(values: &[PartitionValue], types: &[FieldType], eval: &EvalCon
     Ok(key)
 }
 
-/// A value of a definition in its column's type; `None` for MAXVALUE.
+/// Converts a value of a partition definition to the column's type. Returns `None` for MAXVALUE.
+///
+/// # Errors
+///
+/// Fails if the stored value is corrupt or cannot be converted.
 pub fn value_of(value: &PartitionValue, ty: &FieldType, eval: &EvalContext) -> Result<Option<Datum>> {
     let text = match value {
         PartitionValue::MaxValue => return Ok(None),
         PartitionValue::Null => return Ok(Some(Datum::Null)),
         PartitionValue::Number(text) | PartitionValue::Text(text) => text,
         PartitionValue::Bytes(text) => {
-            let bytes = hex::decode(text).map_err(|_| Error::internal("a partition's value is damaged"))?;
+            let bytes = hex::decode(text).map_err(|_| Error::internal("corrupt partition value"))?;
             return Ok(Some(Datum::Bytes(bytes)));
         }
     };
@@ -225,14 +246,14 @@ pub fn value_of(value: &PartitionValue, ty: &FieldType, eval: &EvalContext) -> R
 }
 
 impl Router {
-    /// Of a table with these columns.
+    /// Creates the router for `table`.
     pub fn new(table: &TableInfo, top: Division, sub: Option<Division>, parts_each: usize) -> Router {
         let offsets = top.key.offsets().into_iter().chain(sub.iter().flat_map(|sub| sub.key.offsets()));
         let zoned = offsets.filter(|offset| table.columns[*offset].ty.tp == MysqlType::Timestamp).collect();
         Router { top, sub, parts_each, eval: EvalContext::default(), zoned }
     }
 
-    /// The columns that it looks at, each once.
+    /// Returns the offsets of the partitioning columns, without duplicates.
     pub fn offsets(&self) -> Vec<usize> {
         let sub = self.sub.iter().flat_map(|sub| sub.key.offsets());
         let mut offsets: Vec<usize> = self.top.key.offsets().into_iter().chain(sub).collect();
@@ -241,7 +262,11 @@ impl Router {
         offsets
     }
 
-    /// The place, among the partitions with keys of their own, that a row belongs to. `eval`: in whose time zone its values are.
+    /// Returns the position of the row's physical partition. The row's values are in the time zone of `eval`.
+    ///
+    /// # Errors
+    ///
+    /// Returns `NoPartitionForValue` if no partition matches.
     pub fn place_of(&self, eval: &EvalContext, table: &TableInfo, row: &[Datum]) -> Result<usize> {
         if self.zoned.is_empty() {
             return self.place(row);
@@ -253,7 +278,12 @@ impl Router {
         self.place(&stored)
     }
 
-    /// The partition of a row as the table that its keys are made for.
+    /// Returns the physical table of the row's partition.
+    ///
+    /// # Errors
+    ///
+    /// Returns `NoPartitionForValue` if no partition matches, or an internal error if the table is not
+    /// partitioned.
     pub fn table_of<'t>(
         &self,
         eval: &EvalContext,
@@ -265,7 +295,12 @@ impl Router {
         Ok(table.physical(partitioning.at(place)))
     }
 
-    /// The same for values as they are stored; of them only those of the partitioning columns matter.
+    /// Returns the position of the physical partition for a row in stored form. Only the partitioning columns
+    /// are read.
+    ///
+    /// # Errors
+    ///
+    /// Returns `NoPartitionForValue` if no partition matches.
     pub fn place(&self, row: &[Datum]) -> Result<usize> {
         let Some(top) = self.top.place(&self.eval, row)? else { return Err(self.no_partition(row)) };
         let sub = match &self.sub {

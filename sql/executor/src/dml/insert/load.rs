@@ -1,34 +1,35 @@
-//! INSERT and LOAD DATA of many rows into an empty table: from some number of rows on they go past the transaction ([`crate::bulk::load`]).
+//! Switches a large INSERT or LOAD DATA into an empty table to a bulk load, which bypasses the transaction
+//! (see `bulk::load`).
 
 use super::{Counts, Inserter, NewRow, dml};
 use crate::bulk::load::{Load, Loaded, OnTwin};
 use rutile_error::Result;
 use rutile_planner::plan::InsertPlan;
 
-/// Fewer rows are written by a transaction, which is as fast,
+/// Minimum number of rows for a bulk load. For fewer, a transaction is as fast.
 const ROWS_MIN: u64 = 16_384;
-/// unless they take so much.
+/// Transaction size at which a bulk load starts regardless of the row count.
 const BYTES_MIN: usize = 32 << 20;
 
-/// How the rows of a statement are written.
+/// Whether a statement's rows are written by a transaction or a bulk load.
 pub(super) enum Loading {
-    /// By a transaction.
+    /// The statement cannot use a bulk load.
     Never,
-    /// So far by a transaction.
+    /// The rows go through the transaction so far.
     NotYet,
-    /// Past it.
+    /// A bulk load is in progress.
     Begun(Box<Load>),
 }
 
 impl Loading {
     pub fn of(plan: &InsertPlan) -> Loading {
-        // What becomes of the row that is there already is decided in a transaction.
+        // Resolving conflicts with existing rows needs a transaction.
         if plan.replace || !plan.on_duplicate.is_empty() { Loading::Never } else { Loading::NotYet }
     }
 }
 
 impl Inserter<'_> {
-    /// Begins to load, if there are many rows and the table had none.
+    /// Starts a bulk load if there are many rows and the table was empty.
     pub(super) async fn begin_load(&mut self) -> Result<()> {
         if !matches!(self.load, Loading::NotYet) {
             return Ok(());
@@ -59,7 +60,7 @@ impl Inserter<'_> {
         Ok(())
     }
 
-    /// Whether a row may stay: under IGNORE one that may not is left out with a warning.
+    /// Returns whether a row passed a check. Under IGNORE, a failing row is skipped with a warning.
     fn stays(&self, checked: Result<()>) -> Result<bool> {
         match self.plan.ignore {
             true => dml::ignore_violation(self.eval, checked),
@@ -67,7 +68,7 @@ impl Inserter<'_> {
         }
     }
 
-    /// All rows have come: makes them visible.
+    /// Finishes the bulk load, if any, and makes its rows visible.
     pub(crate) async fn finish_load(&mut self) -> Result<()> {
         let Loading::Begun(load) = std::mem::replace(&mut self.load, Loading::Never) else { return Ok(()) };
         let on_twin = if self.plan.ignore { OnTwin::Skip } else { OnTwin::Fail };
@@ -79,7 +80,8 @@ impl Inserter<'_> {
             }
             Loaded::Refused(aside) => aside,
         };
-        // Each of them is counted again; what was left out before stays counted.
+        // The rows are rewritten in the transaction and counted again. The record count, which includes
+        // skipped rows, is preserved.
         let before = std::mem::take(&mut self.counts);
         self.ctx.effects.take_affected(before.inserted);
         loop {

@@ -1,4 +1,4 @@
-//! INSERT, with IGNORE and ON DUPLICATE KEY UPDATE; REPLACE shares the way to the row.
+//! INSERT, including IGNORE and ON DUPLICATE KEY UPDATE. REPLACE and LOAD DATA share its row construction.
 
 mod load;
 
@@ -23,7 +23,12 @@ use rutile_planner::context::StatementContext;
 use rutile_planner::plan::dml::InsertView;
 use rutile_planner::plan::{InsertPlan, InsertSource, InsertValue};
 
-/// Runs an INSERT or REPLACE; what it did is in the context's effects.
+/// Runs an INSERT or REPLACE and records the outcome in the statement's effects.
+///
+/// # Errors
+///
+/// Fails if a value does not fit its column, a constraint is violated (such as `DupEntry`), or a read or
+/// write fails.
 pub async fn execute(plan: &InsertPlan, ctx: &ExecContext) -> Result<()> {
     let eval = constraint::dml_context(&ctx.eval, plan.ignore);
     let mut inserter = Inserter::new(plan, ctx, &eval).await?;
@@ -59,19 +64,19 @@ pub async fn execute(plan: &InsertPlan, ctx: &ExecContext) -> Result<()> {
     Ok(())
 }
 
-/// A row on its way into the table.
+/// A complete row that is ready to be written.
 pub(crate) struct NewRow {
     pub row: Row,
     pub handle: Handle,
-    /// The AUTO_INCREMENT value that was generated for it.
+    /// The AUTO_INCREMENT value, if it was generated.
     pub generated: Option<u64>,
-    /// The AUTO_INCREMENT value that was given.
+    /// The AUTO_INCREMENT value, if the statement supplied it.
     given: Option<u64>,
     /// The source query's columns, for ON DUPLICATE KEY UPDATE.
     source: Row,
 }
 
-/// Counts for the OK packet's text.
+/// Counters for the info string of the OK packet.
 #[derive(Default)]
 pub(crate) struct Counts {
     pub records: u64,
@@ -88,16 +93,18 @@ pub(crate) struct Inserter<'a> {
     pub writer: TableWriter<'a>,
     /// Defaults of columns that the statement does not name, computed once.
     defaults: Vec<Option<Datum>>,
-    /// What expressions read of columns that get their value later; empty if none reads any.
+    /// The values that expressions see for columns that are not assigned yet; empty if no expression reads a
+    /// column.
     unassigned: Row,
     pub counts: Counts,
     row_number: usize,
     load: Loading,
-    /// The AUTO_INCREMENT column's largest value was generated.
+    /// Whether the AUTO_INCREMENT column's maximum value has been generated.
     at_top: bool,
 }
 
-/// The columns' defaults, if a list of VALUES reads columns. That one has no default is no error here.
+/// Returns the columns' defaults if a VALUES expression reads columns. A missing default is not an error
+/// here.
 fn unassigned(plan: &InsertPlan, eval: &EvalContext) -> Row {
     let InsertSource::Values(rows) = &plan.source else { return Row::new() };
     let reads = |value: &InsertValue| match value {
@@ -153,7 +160,7 @@ impl<'a> Inserter<'a> {
             .set_info(format!("Records: {records}  Duplicates: {duplicates}  Warnings: {warnings}"));
     }
 
-    /// The row that one list of VALUES makes.
+    /// Builds the row for one VALUES list.
     async fn row_of_values(&mut self, values: &[InsertValue], single: bool) -> Result<NewRow> {
         self.row_number += 1;
         let mut row = self.default_row()?;
@@ -181,12 +188,13 @@ impl<'a> Inserter<'a> {
         self.finish(row, auto_given, single, Vec::new()).await
     }
 
-    /// Whether the column's default is an expression.
+    /// Returns whether the column's default is an expression.
     fn has_expression(&self, offset: usize) -> bool {
         self.plan.defaults.iter().any(|(other, _)| *other == offset)
     }
 
-    /// Expression defaults of the columns that the statement gives no value, in the table's order; `late`: of these, too.
+    /// Evaluates, in table order, the expression defaults of the columns that the statement omits or that are
+    /// in `deferred`.
     fn compute_defaults(&self, row: &mut Row, late: &[usize], single: bool) -> Result<()> {
         for (offset, expr) in &self.plan.defaults {
             if self.plan.columns.contains(offset) && !late.contains(offset) {
@@ -203,7 +211,7 @@ impl<'a> Inserter<'a> {
         Ok(())
     }
 
-    /// Columns without a default get their types' when the statement does not name them, as LOAD DATA has it.
+    /// Gives omitted columns without a default their type's implicit default, as LOAD DATA requires.
     pub(crate) fn supply_defaults(&mut self) {
         for (column, default) in self.plan.table.columns.iter().zip(&mut self.defaults) {
             if column.default == ColumnDefault::None && column.state.is_public() {
@@ -212,7 +220,7 @@ impl<'a> Inserter<'a> {
         }
     }
 
-    /// The row that a line of a file makes: values of the columns' own types.
+    /// Builds the row for one line of LOAD DATA. The values already have their columns' types.
     pub(crate) async fn row_of_line(&mut self, values: Row) -> Result<NewRow> {
         self.row_number += 1;
         let mut row = self.default_row()?;
@@ -225,7 +233,7 @@ impl<'a> Inserter<'a> {
         self.finish(row, auto_given, false, Vec::new()).await
     }
 
-    /// The row that a source query's row makes.
+    /// Builds the row for one row of the source query.
     pub(crate) async fn row_of_source(&mut self, source: Row, types: &[FieldType]) -> Result<NewRow> {
         self.row_number += 1;
         let mut row = self.default_row()?;
@@ -244,7 +252,7 @@ impl<'a> Inserter<'a> {
         self.finish(row, auto_given, false, source).await
     }
 
-    /// Converts a value; NULL for the AUTO_INCREMENT column asks for a generated one.
+    /// Converts a value for its column. NULL for the AUTO_INCREMENT column requests a generated value.
     pub(crate) fn accept(
         &self,
         value: Datum,
@@ -259,7 +267,8 @@ impl<'a> Inserter<'a> {
         constraint::check_null(self.eval, value, slot, single, self.plan.ignore)
     }
 
-    /// Every column's default; columns that the statement names get NULL until they are assigned.
+    /// Returns a row of defaults. Columns that the statement names hold a placeholder until they are
+    /// assigned.
     fn default_row(&mut self) -> Result<Row> {
         let mut row = Vec::with_capacity(self.table().columns.len());
         for offset in 0..self.table().columns.len() {
@@ -279,7 +288,7 @@ impl<'a> Inserter<'a> {
     fn default_of(&mut self, offset: usize) -> Result<Datum> {
         let column = &self.table().columns[offset];
         if column.auto_increment || column.generated.is_some() {
-            // Their time comes when the row is finished.
+            // These are computed in `finish`.
             return Ok(Datum::Null);
         }
         if let Some(value) = &self.defaults[offset] {
@@ -299,7 +308,7 @@ impl<'a> Inserter<'a> {
         Ok(value)
     }
 
-    /// What a column without a default gets that the view does not show or the statement does not name.
+    /// Returns the value of an omitted column without a default when inserting through a view.
     fn no_default(&self, view: &InsertView, column: &ColumnInfo) -> Result<Datum> {
         let error = Error::ViewColumnWithoutDefault { view: view.name.clone() };
         if self.eval.on_bad_value == OnBadValue::Fail {
@@ -309,13 +318,14 @@ impl<'a> Inserter<'a> {
         Ok(implicit_default(&column.ty))
     }
 
-    /// Whether a row may be written through the view; under IGNORE the others are left out with a warning.
+    /// Returns whether a row satisfies the view's check option. Under IGNORE, a violating row is skipped with
+    /// a warning.
     async fn meets_view(&self, row: &[Datum]) -> Result<bool> {
         let Some(view) = &self.plan.view else { return Ok(true) };
         dml::meets(self.exec, self.eval, &view.checks, &view.name, row, self.plan.ignore).await
     }
 
-    /// Settles the AUTO_INCREMENT value, the generated columns and the handle.
+    /// Computes the row's AUTO_INCREMENT value, generated columns and handle.
     async fn finish(&mut self, mut row: Row, auto_given: bool, single: bool, source: Row) -> Result<NewRow> {
         let table = self.table();
         let (mut generated, mut given) = (None, None);
@@ -343,8 +353,9 @@ impl<'a> Inserter<'a> {
         Ok(NewRow { row, handle, generated, given, source })
     }
 
-    /// At its type's top a counter stays: the value is given out once more, and is a duplicate where it is a unique key; but
-    /// no statement gets it twice, nor a table that was told to begin above it.
+    /// Caps an AUTO_INCREMENT value at its type's maximum. The maximum is returned again, which is a
+    /// duplicate in a unique key. It is an error if the same statement needs it twice or the table's counter
+    /// was set above it.
     fn capped(&mut self, value: u64, ty: &FieldType) -> Result<u64> {
         let top = auto_id::top_of(ty);
         if value == u64::MAX || (value > top && (self.at_top || self.table().auto_increment > top)) {
@@ -401,7 +412,7 @@ impl<'a> Inserter<'a> {
         Ok(())
     }
 
-    /// Inserts a row that is believed to be no duplicate.
+    /// Inserts a row that is not expected to be a duplicate.
     pub(crate) fn insert(&mut self, new: &NewRow) -> Result<()> {
         self.writer.insert(&new.row, &new.handle)?;
         self.count_inserted(new);
@@ -419,7 +430,7 @@ impl<'a> Inserter<'a> {
         }
     }
 
-    /// Inserts a row under IGNORE, unless a foreign key forbids it.
+    /// Inserts a row under IGNORE, skipping it if it violates a constraint.
     async fn insert_or_skip(&mut self, new: &NewRow) -> Result<()> {
         let txn = self.ctx.txn.transaction_for(self.table().id).await?;
         let savepoint = txn.savepoint();
@@ -430,7 +441,7 @@ impl<'a> Inserter<'a> {
         Ok(())
     }
 
-    /// Rows deleted or changed in place of inserting.
+    /// Counts rows that were deleted or updated instead of inserted.
     pub(crate) fn add_affected(&self, rows: u64) {
         self.ctx.effects.add_affected(rows);
     }
@@ -442,8 +453,8 @@ impl<'a> Inserter<'a> {
         }
     }
 
-    /// ON DUPLICATE KEY UPDATE of the row in the way: 2 affected rows if it changes, else none (1 if the client counts
-    /// rows found).
+    /// Applies ON DUPLICATE KEY UPDATE to the conflicting row. Counts 2 affected rows if it changes, and
+    /// otherwise 0 (1 with `CLIENT_FOUND_ROWS`).
     async fn update_existing(&mut self, new: &NewRow, conflict: Conflict<'a>) -> Result<()> {
         let table = self.table();
         let old = self.writer.row_of(&conflict.handle, &new.row).await?;
@@ -483,7 +494,7 @@ impl<'a> Inserter<'a> {
             return Ok(());
         }
         let new_handle = self.writer.handle_of(&changed, &conflict.handle)?;
-        // Whoever resolves duplicates does not wait for the commit to find them.
+        // A statement that resolves duplicates must detect them now rather than at commit.
         self.writer.check_now();
         let mut change = RowChange { old, old_handle: conflict.handle, new: changed, new_handle };
         change.new_handle = self.writer.handle_after(&change).await?;
@@ -508,7 +519,7 @@ impl<'a> Inserter<'a> {
     }
 }
 
-/// The AUTO_INCREMENT column's value as a whole number; `None` for NULL.
+/// Returns an AUTO_INCREMENT column's value as an integer, or `None` for NULL.
 fn auto_number(value: &Datum) -> Option<i128> {
     match value {
         Datum::Int(v) => Some(i128::from(*v)),
@@ -518,7 +529,7 @@ fn auto_number(value: &Datum) -> Option<i128> {
     }
 }
 
-/// A generated value in its column's type.
+/// Converts a generated AUTO_INCREMENT value to its column's type.
 fn auto_datum(value: u64, ty: &FieldType) -> Result<Datum> {
     let datum = match ty {
         ty if !ty.is_integer() => Some(Datum::Double(value as f64)),
@@ -528,7 +539,8 @@ fn auto_datum(value: u64, ty: &FieldType) -> Result<Datum> {
     datum.ok_or(Error::AutoIncrementFailed)
 }
 
-/// Writes one row. Each row deleted counts, and the row inserted; an identical row counts once.
+/// Replaces one row. Each deleted row and the inserted row count as affected; replacing an identical row
+/// counts once.
 pub(crate) async fn write(inserter: &mut Inserter<'_>, new: &NewRow) -> Result<()> {
     while let Some(conflict) = inserter.writer.conflict(&new.row, &new.handle)? {
         let generated = inserter
@@ -536,7 +548,7 @@ pub(crate) async fn write(inserter: &mut Inserter<'_>, new: &NewRow) -> Result<(
             .auto_column()
             .is_some_and(|(offset, _)| new.generated.is_some() && conflict.index.columns[0].offset == offset);
         if generated {
-            // No row gives way to a counter that is used up.
+            // An exhausted AUTO_INCREMENT counter must not replace an existing row.
             return Err(index::duplicate(inserter.table(), conflict.index, &new.row));
         }
         let old = inserter.writer.row_of(&conflict.handle, &new.row).await?;

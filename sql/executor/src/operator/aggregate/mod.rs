@@ -28,7 +28,7 @@ use rutile_planner::plan::physical::{AggregateNode, PhysicalNode, PhysicalPlan};
 pub(crate) fn open(node: &AggregateNode, plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
     let schema = plan.schema.arrow();
     if node.group.is_empty() && node.calls.is_empty() {
-        // One group, of which nobody reads anything.
+        // A single group with no output columns.
         let batch = filter::batch(&schema, Vec::new(), 1)?;
         return Ok(futures::stream::once(async move { Ok(batch) }).boxed());
     }
@@ -37,11 +37,11 @@ pub(crate) fn open(node: &AggregateNode, plan: &PhysicalPlan, ctx: &ExecContext)
         && let PhysicalNode::Aggregate(partial) = &gather.input.node
         && gather::runs_here(gather, ctx)?
     {
-        // Nothing is gained by two stages in one place.
+        // The plan is not pushed down, so a single stage is enough.
         let whole = AggregateNode { stage: Stage::Whole, ..partial.clone() };
         return open(&whole, plan, ctx);
     }
-    // Zeros of both signs are one value, which the keys of few rows would tell apart.
+    // Positive and negative zero are equal, but the byte keys of the small-input path would distinguish them.
     let bytewise = node.group.iter().all(|expr| expr.field_type().family() != Family::Double);
     if node.calls.is_empty() && node.stage == Stage::Whole && bytewise {
         return distinct(node, plan, ctx);
@@ -49,7 +49,7 @@ pub(crate) fn open(node: &AggregateNode, plan: &PhysicalPlan, ctx: &ExecContext)
     grouped(node, plan, ctx, None)
 }
 
-/// Groups without calls: few rows are told apart as one batch.
+/// Runs DISTINCT (grouping without calls). A small input is deduplicated directly as one batch.
 fn distinct(node: &AggregateNode, plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
     let input = operator::open(&node.input, ctx)?;
     let (node, plan, ctx) = (node.clone(), plan.clone(), ctx.clone());
@@ -66,7 +66,7 @@ fn distinct(node: &AggregateNode, plan: &PhysicalPlan, ctx: &ExecContext) -> Res
     Ok(futures::stream::once(rows).try_flatten().boxed())
 }
 
-/// One row of each set of rows with equal keys: the first.
+/// Returns the first row of each set of rows with equal keys.
 fn distinct_of(
     batch: &RecordBatch,
     node: &AggregateNode,
@@ -83,7 +83,8 @@ fn distinct_of(
     filter::batch(&plan.schema.arrow(), columns, first.len())
 }
 
-/// What is equal for rows that SQL calls equal. `values` are what the expressions are in the batch.
+/// Encodes row keys that are bytewise equal exactly when SQL considers the rows equal. `values` are the
+/// results of `exprs` on the batch.
 pub(crate) fn keys(
     exprs: &[Expr],
     values: &[ArrayRef],
@@ -101,7 +102,7 @@ pub(crate) fn keys(
     Ok(RowConverter::new(fields)?.convert_columns(&keys)?)
 }
 
-/// Through the operator; `input` if rows have been looked at already.
+/// Runs the general aggregation operator. `input` is the input stream, if it is already open.
 fn grouped(
     node: &AggregateNode,
     plan: &PhysicalPlan,
@@ -138,7 +139,7 @@ fn grouped(
         .boxed())
 }
 
-/// The schema of what a partial stage gives.
+/// Returns the output schema of a partial stage.
 pub(crate) fn partial_schema(node: &AggregateNode, ctx: &ExecContext) -> Result<ArrowSchemaRef> {
     Ok(grouping(node, ctx)?.partial_schema()?)
 }
@@ -149,7 +150,7 @@ fn grouping(node: &AggregateNode, ctx: &ExecContext) -> Result<Grouping> {
     Ok(Grouping::new(&node.group, &calls, &rows, &ctx.eval)?)
 }
 
-/// What gives the rows that are grouped.
+/// Returns the plan that produces the rows to aggregate.
 fn rows_below(node: &AggregateNode) -> Result<&PhysicalPlan> {
     if node.stage != Stage::Final {
         return Ok(&node.input);
@@ -159,5 +160,5 @@ fn rows_below(node: &AggregateNode) -> Result<&PhysicalPlan> {
     {
         return Ok(&partial.input);
     }
-    Err(Error::internal("a final aggregation has no partial one below"))
+    Err(Error::internal("final aggregation has no partial aggregation below it"))
 }

@@ -1,7 +1,9 @@
-//! Window functions over an input that comes sorted: whole partitions at a time, or as it comes where no function looks ahead.
+//! The Window operator. It evaluates window functions over sorted input, one partition at a time, or in
+//! streaming fashion if no function looks ahead.
 //!
-//! The rows of a partition are kept until it can be answered, on disk if they are many. What its functions read of each row stays in memory:
-//! these values alone are put together, the rows pass through as they came.
+//! A partition's rows are buffered until its results can be computed, and spill to disk if they are large.
+//! The values that the functions read stay in memory. Only those are concatenated; the rows pass through in
+//! their original batches.
 
 use std::sync::Arc;
 
@@ -22,7 +24,7 @@ use rutile_error::{Error, Result};
 use rutile_planner::plan::SchemaRef;
 use rutile_planner::plan::physical::Window;
 
-/// Bytes that a function's answer takes for a row, and the frame it sees.
+/// Estimated bytes per row for one function's result and frame.
 const ANSWER_BYTES: usize = 32;
 
 pub(crate) fn open(node: &Window, schema: &SchemaRef, ctx: &ExecContext) -> Result<RowStream> {
@@ -46,43 +48,44 @@ pub(crate) fn open(node: &Window, schema: &SchemaRef, ctx: &ExecContext) -> Resu
     Ok(rows.boxed())
 }
 
-/// Rows as they came, and the values that are read of them.
+/// A slice of input rows, with the values that the window reads from them.
 struct Part {
     count: usize,
-    /// `None` if they are on disk.
+    /// The rows, or `None` if they were spilled.
     rows: Option<RecordBatch>,
     values: Vec<ArrayRef>,
 }
 
 struct Partitions {
-    /// The keys of partitions, those of the order, and the inputs of the functions.
+    /// The expressions to evaluate: partition keys, order keys, then the functions' inputs.
     read: Vec<Expr>,
     partition_keys: usize,
     order_keys: usize,
-    /// How much of a partition must be there for an answer, and how many keys tell it from the rest.
+    /// How far ahead the functions look. `group_keys` is the number of leading keys that delimit the rows
+    /// that must be evaluated together.
     reach: Reach,
     together: usize,
     functions: Vec<Function>,
     schema: SchemaRef,
     eval: Arc<EvalContext>,
-    /// The rows of partitions that may go on.
+    /// The buffered rows of partitions that may be incomplete.
     open: Vec<Part>,
     disk: SpillManager,
-    /// Files with those of them that are on disk, in their order.
+    /// The spill files of the pending rows, in order.
     written: Vec<Arc<dyn SpillFile>>,
     answered: Answered,
-    /// The partition's keys in the last row that was answered, and how much of it was.
+    /// The partition keys of the last evaluated row, and how much of that partition has been evaluated.
     last: Option<(Vec<ArrayRef>, Before)>,
     held: Reservation,
 }
 
-/// Rows of complete partitions, and the functions' answers for them.
+/// Evaluated rows and their function results, waiting to be returned.
 #[derive(Default)]
 struct Answered {
     parts: std::vec::IntoIter<Part>,
     written: Option<RowStream>,
     answers: Vec<ArrayRef>,
-    /// Rows that have been handed on.
+    /// Number of rows already returned.
     before: usize,
     _held: Option<Reservation>,
 }
@@ -121,7 +124,7 @@ impl Partitions {
         })
     }
 
-    /// Takes more rows in; partitions that are complete now are answered.
+    /// Adds an input batch and evaluates the partitions that are now complete.
     fn add(&mut self, batch: RecordBatch) -> Result<()> {
         let count = batch.num_rows();
         if count == 0 {
@@ -146,7 +149,7 @@ impl Partitions {
         if last < count { self.keep(part(last, count)) } else { Ok(()) }
     }
 
-    /// How many of some rows can be answered without knowing those behind them.
+    /// Returns how many of the rows can be evaluated without seeing later rows.
     fn answerable(&self, count: usize, values: &[ArrayRef]) -> Result<usize> {
         if self.reach == Reach::Row {
             return Ok(count);
@@ -155,7 +158,7 @@ impl Partitions {
         Ok(together.last().map_or(0, |last| last.start))
     }
 
-    /// The keys of the last row, as far as rows with the same ones are answered together.
+    /// Returns the last row's values of the keys that delimit evaluation groups.
     fn last_of(&self, part: &Part) -> Result<Vec<ArrayRef>> {
         let last = UInt32Array::from(vec![part.count as u32 - 1]);
         let keys = part.values[..self.together].iter();
@@ -172,7 +175,7 @@ impl Partitions {
         Ok(self.held.resize(self.open.iter().map(|part| part.bytes(&self.read)).sum())?)
     }
 
-    /// Runs the functions over the rows that are there.
+    /// Evaluates the functions over the pending rows.
     fn complete(&mut self) -> Result<()> {
         let parts = std::mem::take(&mut self.open);
         let count = parts.iter().map(|part| part.count).sum();
@@ -216,7 +219,7 @@ impl Partitions {
         Ok(())
     }
 
-    /// The next rows of complete partitions, with the answers behind them.
+    /// Returns the next evaluated rows, with the function results appended.
     async fn next_answered(&mut self) -> Result<Option<RecordBatch>> {
         let Some(Part { count, rows, .. }) = self.answered.parts.next() else {
             self.answered = Answered::default();
@@ -226,15 +229,15 @@ impl Partitions {
             (Some(rows), _) => rows,
             (None, Some(written)) => {
                 let rows = written.next().await;
-                rows.ok_or_else(|| Error::internal("rows of a window got lost on disk"))??
+                rows.ok_or_else(|| Error::internal("spilled window rows ended early"))??
             }
-            (None, None) => return Err(Error::internal("rows of a window are nowhere")),
+            (None, None) => return Err(Error::internal("window rows are neither in memory nor spilled")),
         };
         let before = self.answered.before as u32;
         self.answered.before += count;
         let mut columns = rows.columns().to_vec();
         for answer in &self.answered.answers {
-            // A slice would keep, and count as, the whole.
+            // Copy the values, as a slice would retain and be charged for the whole array.
             let places = || UInt32Array::from_iter_values(before..before + count as u32);
             columns.push(if answer.len() == count {
                 Arc::clone(answer)
@@ -246,7 +249,7 @@ impl Partitions {
     }
 }
 
-/// Whether the first of some rows has the keys of the row before it.
+/// Returns whether the first row of `values` has the same keys as the preceding row.
 fn follows(before: &[ArrayRef], values: &[ArrayRef]) -> Result<bool> {
     let pairs = before.iter().zip(values).map(|(a, b)| concat(&[&**a, &*b.slice(0, 1)]));
     let pairs = pairs.collect::<Result<Vec<_>, _>>()?;
@@ -258,7 +261,8 @@ impl Part {
         self.rows.as_ref().map_or(0, RecordBatch::get_array_memory_size)
     }
 
-    /// What it holds; values that are columns are parts of the rows, as long as these are here.
+    /// Returns the memory in use. Values that are plain columns share the rows' buffers while those are in
+    /// memory.
     fn bytes(&self, read: &[Expr]) -> usize {
         let own =
             |(expr, _): &(&Expr, &ArrayRef)| self.rows.is_none() || !matches!(expr, Expr::Column { .. });

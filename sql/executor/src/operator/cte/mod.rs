@@ -1,4 +1,4 @@
-//! Common table expressions that several places read: computed by the first, kept for the others.
+//! Materialized common table expressions: the first reader computes the rows, and the others share them.
 
 pub(crate) mod recursive;
 
@@ -17,7 +17,7 @@ use rutile_planner::plan::logical::CteRows;
 use rutile_planner::plan::physical::CteRead;
 use rutile_planner::plan::{CtePlan, PhysicalPlan, SchemaRef};
 
-/// An expression of one execution.
+/// A common table expression's state in one execution.
 pub struct Cte {
     plan: Arc<PhysicalPlan>,
     rows: OnceCell<Computed>,
@@ -25,12 +25,12 @@ pub struct Cte {
 
 struct Computed {
     batches: Vec<RecordBatch>,
-    /// Their share of the statement's memory, given back with them.
+    /// The batches' share of the statement's memory quota, released when they are dropped.
     _memory: MemoryReservation,
 }
 
 impl Cte {
-    /// Of an execution that has not read it yet.
+    /// Creates the state of a CTE that has not been read yet.
     pub fn new(cte: &CtePlan) -> Cte {
         Cte { plan: Arc::clone(&cte.plan), rows: OnceCell::new() }
     }
@@ -60,7 +60,7 @@ pub(crate) fn open(read: &CteRead, schema: &SchemaRef, ctx: &ExecContext) -> Row
             CteRows::All(cte) => ctx.ctes[cte].rows(&ctx).await?,
             CteRows::New(number) => {
                 let new = ctx.new_rows.iter().find(|(other, _)| *other == number);
-                &new.ok_or_else(|| Error::internal("a recursion's rows are read outside it"))?.1
+                &new.ok_or_else(|| Error::internal("recursive CTE rows are read outside the recursion"))?.1
             }
         };
         for batch in all {

@@ -1,7 +1,9 @@
-//! WITH RECURSIVE: each step looks at the rows that have come since it last ran, until no step finds any.
+//! Executes WITH RECURSIVE: each step processes the rows added since it last ran, until no step produces
+//! more.
 //!
-//! As in MySQL a step goes on until it has caught up with its own rows, before the next one starts; that decides their order, and
-//! which of them a LIMIT leaves. The rows are kept until the last one is found: an endless recursion is an error before it is a result.
+//! As in MySQL, a step runs until it has caught up with its own rows before the next step starts. That
+//! determines the row order, and so which rows a LIMIT returns. All rows are buffered until the recursion
+//! ends, so an endless recursion fails before returning any result.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -25,9 +27,10 @@ use rutile_planner::plan::physical::Recursion;
 use rutile_planner::plan::schema::OutputColumn;
 use rutile_planner::plan::{PhysicalPlan, SchemaRef};
 
-/// Batches of new rows that are put together once all steps have seen them: many steps make one row each.
+/// Number of small batches above which they are compacted, once all steps have processed them. Many
+/// recursions produce one row per iteration.
 const SMALL_BATCHES_MAX: usize = 1024;
-/// What a remembered row takes beside its bytes.
+/// Estimated overhead per row in the set of seen rows.
 const SEEN_ROW_BYTES: usize = 48;
 
 pub(crate) fn open(recursion: &Arc<Recursion>, schema: &SchemaRef, ctx: &ExecContext) -> RowStream {
@@ -36,7 +39,7 @@ pub(crate) fn open(recursion: &Arc<Recursion>, schema: &SchemaRef, ctx: &ExecCon
         let mut found = Found::new(schema, &recursion, &ctx)?;
         found.run(&recursion, &ctx).await?;
         let Found { done, recent, held, .. } = found;
-        // What is charged for the rows goes back with the last of them.
+        // Keep the reservation alive until the last batch is dropped.
         let rows = done.into_iter().chain(recent).map(move |batch| {
             let _ = &held;
             Ok(batch)
@@ -46,17 +49,17 @@ pub(crate) fn open(recursion: &Arc<Recursion>, schema: &SchemaRef, ctx: &ExecCon
     futures::stream::once(rows).try_flatten().boxed()
 }
 
-/// The rows so far.
+/// The rows produced so far.
 struct Found {
     schema: SchemaRef,
-    /// Those that every step has looked at.
+    /// The batches that every step has processed.
     done: Vec<RecordBatch>,
     recent: Vec<RecordBatch>,
     rows: usize,
     rows_max: usize,
-    /// Keys of all rows, where none may come twice.
+    /// The keys of all rows, for UNION DISTINCT.
     seen: Option<HashSet<Box<[u8]>>>,
-    /// What conversions are judged under.
+    /// The context in which values are converted to the CTE's column types.
     eval: Arc<EvalContext>,
     held: Reservation,
 }
@@ -78,7 +81,7 @@ impl Found {
     async fn run(&mut self, recursion: &Recursion, ctx: &ExecContext) -> Result<()> {
         let steps_max = ctx.statement.settings.recursion_depth_max;
         self.take(&recursion.seed, ctx).await?;
-        // How many of the recent batches each step has looked at, and how often it has.
+        // For each step, the number of recent batches it has processed and its iteration count.
         let mut progress = vec![(0, 0); recursion.steps.len()];
         while self.rows < self.rows_max
             && progress.iter().any(|(looked_at, _)| *looked_at < self.recent.len())
@@ -104,7 +107,7 @@ impl Found {
         Ok(())
     }
 
-    /// Adds what a plan gives.
+    /// Runs a plan and appends its rows.
     async fn take(&mut self, plan: &PhysicalPlan, ctx: &ExecContext) -> Result<()> {
         let mut rows = operator::open(plan, ctx)?;
         while self.rows < self.rows_max
@@ -123,7 +126,7 @@ impl Found {
         Ok(())
     }
 
-    /// The rows as the expression's columns hold them.
+    /// Converts a batch to the CTE's column types.
     fn converted(&self, batch: &RecordBatch, plan: &PhysicalPlan) -> Result<RecordBatch> {
         let columns = self.schema.columns.iter().enumerate().map(|(place, column)| {
             convert(batch.column(place), &plan.schema.columns[place].ty, column, &self.eval)
@@ -131,7 +134,7 @@ impl Found {
         filter::batch(&self.schema.arrow(), columns.collect::<Result<_>>()?, batch.num_rows())
     }
 
-    /// The rows that are not there yet.
+    /// Removes the rows that were already produced.
     fn unseen(&mut self, batch: RecordBatch, ctx: &ExecContext) -> Result<RecordBatch> {
         let columns = self.schema.columns.iter().enumerate();
         let exprs: Vec<Expr> = columns.map(|(i, c)| Expr::column(i, &c.name, c.ty.clone())).collect();
@@ -146,7 +149,7 @@ impl Found {
         Ok(filter_record_batch(&batch, &BooleanArray::from(new))?)
     }
 
-    /// Makes one batch of the recent ones.
+    /// Merges the recent batches into one.
     fn compact(&mut self) -> Result<()> {
         let batch = concat_batches(&self.schema.arrow(), &self.recent)?;
         let before: usize = self.recent.iter().map(RecordBatch::get_array_memory_size).sum();
@@ -157,7 +160,8 @@ impl Found {
     }
 }
 
-/// Values are stored as INSERT stores them: what does not fit is an error in strict mode, otherwise it is bent, and nobody told.
+/// Returns a context that converts values as INSERT does: a value that does not fit is an error in strict
+/// mode, and is otherwise adjusted without a warning.
 fn storing(eval: &Arc<EvalContext>) -> Arc<EvalContext> {
     let mut context = eval.for_folding();
     context.on_bad_value = OnBadValue::Warn;
@@ -186,7 +190,7 @@ fn convert(
     Ok(converted.finish())
 }
 
-/// Whether values are what the column holds, as they are.
+/// Returns whether the values fit the column without conversion.
 fn fits(values: &Reader<'_>, rows: usize, from: &FieldType, to: &FieldType) -> bool {
     if from.tp != to.tp && !(from.is_string() && to.is_string()) {
         return false;

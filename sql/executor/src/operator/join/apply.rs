@@ -1,4 +1,4 @@
-//! A subquery or derived table that depends on the row: run once per row of the outer input.
+//! The Apply operator: runs a correlated subquery or lateral derived table once per outer row.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -19,10 +19,10 @@ use rutile_error::Result;
 use rutile_planner::plan::physical::Apply;
 use rutile_planner::plan::{ApplyKind, SchemaRef};
 
-/// Answers that are remembered.
+/// Maximum number of cached subquery results.
 const ANSWERS_MAX: usize = 4096;
 
-/// Outer rows whose inner rows are kept at a time.
+/// Maximum number of outer rows whose inner rows are buffered at a time.
 const OUTER_ROWS_MAX: usize = 64;
 
 pub(crate) fn open(apply: &Apply, schema: &SchemaRef, ctx: &ExecContext) -> Result<RowStream> {
@@ -37,7 +37,7 @@ pub(crate) fn open(apply: &Apply, schema: &SchemaRef, ctx: &ExecContext) -> Resu
         ApplyKind::Value(kind) => kind,
         ApplyKind::Rows { optional } => return Ok(open_rows(outer, apply, optional, schema, ctx)),
     };
-    // Rows with the same outer values get the same answer: by what the values look like.
+    // Cache the results by the debug representation of the correlated values.
     let known: Arc<Mutex<HashMap<String, Datum>>> = Arc::default();
     let rows = outer.then(move |batch| {
         let (apply, schema, ctx) = (Arc::clone(&apply), Arc::clone(&schema), ctx.clone());
@@ -73,13 +73,13 @@ pub(crate) fn open(apply: &Apply, schema: &SchemaRef, ctx: &ExecContext) -> Resu
     Ok(rows.boxed())
 }
 
-/// What the inner plan takes from an outer row.
+/// Returns the correlated values of an outer row.
 fn outer_values(apply: &Apply, batch: &RecordBatch, row: usize) -> Vec<Datum> {
     let value = |place: usize| datum_at(batch.column(place), &apply.outer.schema.columns[place].ty, row);
     apply.bindings.iter().map(|(place, _)| value(*place)).collect()
 }
 
-/// Each inner row behind a copy of its outer one.
+/// Runs a lateral join: appends each inner row to a copy of its outer row.
 fn open_rows(
     outer: RowStream,
     apply: Arc<Apply>,

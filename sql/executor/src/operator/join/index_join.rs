@@ -1,4 +1,5 @@
-//! Joining with a table by its key: the keys of some outer rows are looked up together, and the rows found are hashed against them.
+//! Index join: looks up the keys of a batch of outer rows together, then hash-joins the fetched rows with
+//! that batch.
 
 use std::sync::Arc;
 
@@ -23,7 +24,7 @@ use rutile_planner::plan::logical::JoinKind;
 use rutile_planner::plan::physical::{INDEX_JOIN_OUTER_ROWS_MAX, IndexJoin, PhysicalNode, PhysicalPlan};
 use rutile_planner::plan::range::RangeExpr;
 
-/// Of the first lookup.
+/// Number of outer rows in the first lookup batch.
 const OUTER_ROWS_MIN: usize = 64;
 
 pub(crate) fn open(node: &IndexJoin, plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
@@ -35,8 +36,8 @@ pub(crate) fn open(node: &IndexJoin, plan: &PhysicalPlan, ctx: &ExecContext) -> 
     Ok(joined.try_flatten().boxed())
 }
 
-/// The outer rows in pieces that are worth a lookup, however few each batch has. The first pieces are small: few rows may be
-/// wanted.
+/// Regroups the outer rows into lookup batches. The batches start small and grow, because the query may need
+/// only a few rows.
 fn chunks(outer: RowStream, schema: arrow::datatypes::SchemaRef) -> RowStream {
     let state = (outer.fuse(), Vec::<RecordBatch>::new(), OUTER_ROWS_MIN);
     futures::stream::try_unfold(state, move |(mut outer, mut waiting, size)| {
@@ -92,13 +93,13 @@ fn join_chunk(
         JoinKind::Semi => JoinType::RightSemi,
         JoinKind::Anti => JoinType::RightAnti,
         JoinKind::Right | JoinKind::NullAwareAnti | JoinKind::Mark => {
-            return Err(Error::internal("no index join of this kind"));
+            return Err(Error::internal("unsupported join kind for an index join"));
         }
     };
     let (mode, nulls) = (PartitionMode::CollectLeft, NullEquality::NullEqualsNothing);
     let operator = HashJoinExec::try_new(found, outer, on, condition, &kind, None, mode, nulls, false)?;
     let rows = datafusion::run(Arc::new(operator), ctx.task())?;
-    // The operator puts what it found first.
+    // The operator outputs the inner columns first.
     let split =
         if matches!(node.kind, JoinKind::Inner | JoinKind::Left) { node.inner.schema.len() } else { 0 };
     let schema = schema.arrow();
@@ -111,7 +112,7 @@ fn join_chunk(
         .boxed())
 }
 
-/// What the rows are looked up by; NULL finds nothing.
+/// Evaluates the lookup keys of `rows`, omitting keys that contain NULL.
 pub(crate) fn keys_of(keys: &[Expr], rows: &[RecordBatch], ctx: &ExecContext) -> Result<Vec<Vec<Datum>>> {
     let mut found: Vec<Vec<Datum>> = Vec::with_capacity(rows.iter().map(RecordBatch::num_rows).sum());
     for batch in rows {
@@ -119,7 +120,7 @@ pub(crate) fn keys_of(keys: &[Expr], rows: &[RecordBatch], ctx: &ExecContext) ->
         let columns = columns.collect::<Result<Vec<_>>>()?;
         for row in 0..batch.num_rows() {
             let key: Vec<Datum> = columns.iter().map(|(array, ty)| datum_at(array, ty, row)).collect();
-            // Neighbours are often equal; the ranges made of the keys drop other repetitions.
+            // Adjacent keys are often equal. Other duplicates are removed when the ranges are built.
             if !key.iter().any(Datum::is_null) && found.last() != Some(&key) {
                 found.push(key);
             }
@@ -128,7 +129,7 @@ pub(crate) fn keys_of(keys: &[Expr], rows: &[RecordBatch], ctx: &ExecContext) ->
     Ok(found)
 }
 
-/// Puts the keys into the reader below a chain of operators.
+/// Sets the lookup keys of the reader below a chain of operators.
 pub(crate) fn set_keys(chain: &mut PhysicalPlan, keys: Vec<Vec<Datum>>) -> Result<()> {
     let (access, index, conditions) = match &mut chain.node {
         PhysicalNode::Filter { input, .. } | PhysicalNode::Project { input, .. } => {
@@ -143,7 +144,7 @@ pub(crate) fn set_keys(chain: &mut PhysicalPlan, keys: Vec<Vec<Datum>>) -> Resul
         PhysicalNode::IndexLookup(reader) => {
             (&mut reader.access, Some(&reader.index), &mut reader.conditions)
         }
-        _ => return Err(Error::internal("the side that is looked up is no reader")),
+        _ => return Err(Error::internal("inner side of an index join is not a reader")),
     };
     if let Some(read) = &mut access.partitions {
         let first = match (index, &access.table.handle) {
@@ -153,7 +154,7 @@ pub(crate) fn set_keys(chain: &mut PhysicalPlan, keys: Vec<Vec<Datum>>) -> Resul
                 index.and_then(|index| index.columns.first()).map(|part| part.offset)
             }
         };
-        // Only the partitions with these keys are read.
+        // Prune to the partitions that can hold these keys.
         if let Some((offset, conditions)) =
             read.conditions.iter_mut().find(|(offset, _)| Some(*offset) == first)
         {

@@ -1,4 +1,5 @@
-//! Joins: by hash or by merging where there is an equality, else by looping over one side held in memory.
+//! Join operators: hash join and merge join for equi-joins, and otherwise a nested loop join over one side
+//! held in memory.
 
 pub mod apply;
 pub mod index_join;
@@ -33,7 +34,7 @@ use rutile_planner::plan::SchemaRef;
 use rutile_planner::plan::logical::JoinKind;
 use rutile_planner::plan::physical::{HashJoin, LoopJoin, PhysicalPlan};
 
-/// Rows that a loop compares with the other side at a time.
+/// Number of rows that a nested loop join compares with the other side at a time.
 const LOOP_ROWS_MAX: usize = 64;
 
 pub(crate) fn hash_join(join: &HashJoin, plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
@@ -45,7 +46,7 @@ pub(crate) fn hash_join(join: &HashJoin, plan: &PhysicalPlan, ctx: &ExecContext)
     if join.lookup.is_none() && join.key_sets.is_empty() {
         return hashed(join, (kept, operator::open(read, ctx)?), &plan.schema, ctx);
     }
-    // How the other side is read best shows when this one is there.
+    // The best way to read the probe side is known only once the build side has been read.
     let originals = ctx.profile.as_ref().map(|_| (Originals::of(read), Originals::root(read)));
     let (join, schema, ctx) = (Arc::new(join.clone()), plan.schema.clone(), ctx.clone());
     let joined = async move {
@@ -73,7 +74,7 @@ pub(crate) fn hash_join(join: &HashJoin, plan: &PhysicalPlan, ctx: &ExecContext)
     Ok(futures::stream::once(joined).try_flatten().boxed())
 }
 
-/// Joins the rows of the side that is kept with those of the other.
+/// Hash-joins the build and probe streams, spilling to disk if necessary.
 fn hashed(
     join: &HashJoin,
     sides: (RowStream, RowStream),
@@ -81,14 +82,14 @@ fn hashed(
     ctx: &ExecContext,
 ) -> Result<RowStream> {
     if join.kind == JoinKind::NullAwareAnti {
-        // One NULL speaks for all rows.
+        // A single NULL affects all rows, so this join cannot be partitioned for spilling.
         return in_memory(join, sides, schema, ctx);
     }
     let join = Arc::new(join.without_inputs());
     Ok(spill::joined(join, sides, Arc::clone(schema), ctx.clone(), 0))
 }
 
-/// The same with all of the kept side in memory.
+/// Hash-joins the build and probe streams with the whole build side in memory.
 pub(crate) fn in_memory(
     join: &HashJoin,
     (kept, read): (RowStream, RowStream),
@@ -113,21 +114,21 @@ pub(crate) fn in_memory(
     };
     let null_aware = join.kind == JoinKind::NullAwareAnti;
     let mode = PartitionMode::CollectLeft;
-    // DataFusion keeps the left side in memory.
+    // DataFusion builds on the left side.
     let operator = HashJoinExec::try_new(kept, read, on, residual, &kind, None, mode, nulls, null_aware)?;
     output(Arc::new(operator), schema, ctx)
 }
 
-/// What the left and the right side are joined on.
+/// Returns the join keys of the left and right sides.
 fn keys(join: &HashJoin, ctx: &ExecContext) -> JoinOn {
-    // Bare columns go by the names of their inputs.
+    // Bare columns take their names from their input schemas.
     let key = |expr: &Expr, side: &PhysicalPlan| {
         PhysicalExpression::over(expr.clone(), &side.schema.arrow(), &ctx.eval)
     };
     join.on.iter().map(|(l, r)| (key(l, &join.left), key(r, &join.right))).collect()
 }
 
-/// Joins two sides that come in the order of their keys.
+/// Merge-joins two inputs that are sorted by their keys.
 fn merged(join: &HashJoin, schema: &SchemaRef, ctx: &ExecContext) -> Result<RowStream> {
     let left = datafusion::input(operator::open(&join.left, ctx)?, join.left.schema.arrow());
     let right = datafusion::input(operator::open(&join.right, ctx)?, join.right.schema.arrow());
@@ -150,7 +151,8 @@ pub(crate) fn loop_join(join: &LoopJoin, plan: &PhysicalPlan, ctx: &ExecContext)
     output(Arc::new(operator), &plan.schema, ctx)
 }
 
-/// Each row meets all rows of the other side, and nobody else has a turn while a batch of them does.
+/// Splits batches into small slices. Each row is compared with the whole other side, and the task cannot
+/// yield within a batch.
 fn in_slices(rows: RowStream) -> RowStream {
     let slices = |batch: Result<RecordBatch>| {
         let starts = match &batch {
@@ -166,14 +168,14 @@ fn in_slices(rows: RowStream) -> RowStream {
     rows.flat_map(slices).boxed()
 }
 
-/// The operator's batches under the plan's own schema.
+/// Runs the operator and converts its batches to the plan's schema.
 fn output(operator: Arc<dyn ExecutionPlan>, schema: &SchemaRef, ctx: &ExecContext) -> Result<RowStream> {
     let schema = schema.arrow();
     let rows = datafusion::run(operator, ctx.task())?;
     let renamed = rows.map(move |batch| {
         let batch = batch?;
         let mut columns = batch.columns().to_vec();
-        // A mark comes as a truth value.
+        // DataFusion outputs the mark column as a boolean.
         if let Some(last) = columns.last_mut()
             && let Some(marks) = last.as_any().downcast_ref::<BooleanArray>()
         {
@@ -195,7 +197,7 @@ fn join_type(kind: JoinKind) -> JoinType {
     }
 }
 
-/// Conditions over both sides' columns side by side.
+/// Builds a join filter over the concatenated columns of both sides.
 fn join_filter(
     conditions: &[Expr],
     left: &PhysicalPlan,
@@ -205,7 +207,7 @@ fn join_filter(
     condition(conditions, [(left, JoinSide::Left), (right, JoinSide::Right)], ctx)
 }
 
-/// Conditions over the columns of two inputs one after the other, each on its side of the operator.
+/// Builds a join filter over the concatenated columns of two inputs, each assigned to a side of the operator.
 pub(crate) fn condition(
     conditions: &[Expr],
     inputs: [(&PhysicalPlan, JoinSide); 2],
@@ -231,7 +233,7 @@ pub(crate) fn condition(
     Some(JoinFilter::new(PhysicalExpression::predicate(compact, &ctx.eval), columns, Arc::new(schema)))
 }
 
-/// The conjunction of several conditions.
+/// Returns the conjunction of `conditions`.
 fn all_of(conditions: &[Expr], ctx: &ExecContext) -> Option<Expr> {
     let mut all = conditions.iter().cloned();
     let first = all.next()?;

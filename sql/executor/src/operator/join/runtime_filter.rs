@@ -1,4 +1,4 @@
-//! The keys of the side of a join that is kept in memory, noted for the scan of the other side.
+//! Runtime filters: collects the keys of a hash join's build side to filter the scan of its probe side.
 
 use std::sync::Arc;
 
@@ -14,18 +14,20 @@ use crate::operator::{ExecContext, RowStream};
 use rutile_error::Result;
 use rutile_planner::plan::physical::HashJoin;
 
-/// A set of more keys travels with each request to a store, and says little.
+/// Maximum number of keys in a runtime filter. A larger set is costly to send with each request and not
+/// selective.
 const KEYS_MAX: usize = 1 << 20;
 
-/// One of the sets, while its keys come.
+/// A runtime filter whose keys are being collected.
 struct Noted {
     key: Expr,
     slot: usize,
-    /// `None` once there are too many.
+    /// The keys so far; `None` once there are too many.
     keys: Option<KeySet>,
 }
 
-/// Both sides of a join: the one that is kept, and the other, which is opened when all keys of the first are there.
+/// Returns the build and probe streams of a join. The probe side is opened after all build keys have been
+/// collected.
 pub(crate) fn telling(
     join: &Arc<HashJoin>,
     kept: RowStream,

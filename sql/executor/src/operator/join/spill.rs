@@ -1,8 +1,8 @@
-//! Hash joins whose kept side is larger than the statement's memory allows.
+//! Grace hash join, for build sides that exceed the statement's memory quota.
 //!
-//! Both sides are written to files, part by part, by a hash of what they are joined on: rows with equal keys are in the same part of
-//! both. Then the parts are joined one after the other, each in memory or again in parts. Source: Kitsuregawa et al., "Application of
-//! Hash to Data Base Machine and Its Architecture" (1983).
+//! Both sides are spilled to files, partitioned by a hash of the join keys, so that matching rows end up in
+//! the same partition. The partitions are then joined one at a time, each in memory or by partitioning it
+//! again. See Kitsuregawa et al., "Application of Hash to Data Base Machine and Its Architecture" (1983).
 
 use std::sync::Arc;
 
@@ -24,16 +24,18 @@ use rutile_error::{Error, Result};
 use rutile_planner::plan::SchemaRef as PlanSchemaRef;
 use rutile_planner::plan::physical::HashJoin;
 
-/// The kept side may take this part of the memory that is left before it goes to files: its hash table comes on top.
+/// The build side spills when it exceeds the remaining memory divided by this, which leaves room for its hash
+/// table.
 const MEMORY_PART: usize = 3;
-/// Of one side.
+/// Number of partitions per side.
 const PARTS: usize = 32;
-/// A file that has been read to its end is deleted.
+/// Maximum size of a spill file. Each file is deleted once it has been read.
 const FILE_BYTES_MAX: usize = 64 << 20;
-/// Parts of parts of parts are as they are: rows that all have the same key cannot be told apart.
+/// Maximum depth of repartitioning. More levels would not help, as rows with the same key cannot be
+/// separated.
 const DEPTH_MAX: u64 = 2;
 
-/// Joins the rows of the side that is kept with those of the other; `depth` says of parts what they are parts of.
+/// Joins the build and probe streams, spilling if necessary. `depth` is the current level of repartitioning.
 pub(crate) fn joined(
     join: Arc<HashJoin>,
     (mut kept, read): (RowStream, RowStream),
@@ -77,7 +79,7 @@ pub(crate) fn joined(
     started.boxed().into_stream().try_flatten().boxed()
 }
 
-/// The rows in parts that are read from files.
+/// Spills `rows` into hash partitions and returns a stream for each.
 async fn split(
     mut rows: RowStream,
     keys: Vec<Expr>,
@@ -115,7 +117,7 @@ async fn split(
     Ok(readers)
 }
 
-/// What is written to a file, and what is too little yet.
+/// One partition's spill file and the rows buffered for it.
 struct Part {
     file: SpillPoolSink,
     rows: BatchCoalescer,

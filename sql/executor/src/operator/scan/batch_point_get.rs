@@ -1,4 +1,4 @@
-//! The rows of several primary or unique keys (`IN`), read together.
+//! Batch point get: reads the rows of several primary or unique keys (`IN`) together.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -50,7 +50,7 @@ impl Reading {
     }
 }
 
-/// The keys of the rows, each once.
+/// Returns the distinct row keys, looking them up in the unique index if necessary.
 async fn row_keys(get: &BatchPointGet, view: &ReadView, ctx: &ExecContext) -> Result<Vec<Bytes>> {
     let (mut keys, mut entries) = (Vec::with_capacity(get.keys.len()), Vec::new());
     let mut seen = HashSet::new();

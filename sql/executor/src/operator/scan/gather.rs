@@ -1,4 +1,4 @@
-//! A chain of operators over one reader, run by the stores that hold the rows.
+//! The Gather operator: runs a chain of operators over one reader as coprocessor requests in the stores.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -25,19 +25,20 @@ use rutile_error::{Error, Result};
 use rutile_planner::plan::logical::{AggregateCall, LimitClause};
 use rutile_planner::plan::physical::{Gather, PhysicalNode, PhysicalPlan, TableAccess};
 
-/// Rows of a region's first page where few rows are wanted.
+/// Number of rows in a region's first page if the query has a limit.
 const FIRST_PAGE_ROWS: u64 = 256;
 
-/// The first so many rows of a range are read here, however long it is.
+/// A chain that needs at most this many rows runs locally, however long its range is.
 const FIRST_ROWS_HERE_MAX: usize = 32;
 
-/// Ranges of so few handles are read here, whatever was expected when the plan was made.
+/// Ranges that span at most this many handles are read locally, whatever the plan estimated.
 const HANDLES_HERE_MAX: u64 = 512;
 
-/// So few ranges are read one after the other, where nothing is known of how much is in them.
+/// Up to this many lookup ranges of unknown size are read locally, one after the other.
 const RANGES_HERE_MAX: usize = 4;
 
-/// Whether the chain runs here in this execution, as far as that is known before it reads.
+/// Returns whether this execution runs the chain in the SQL server, as far as that can be decided before
+/// reading.
 pub(crate) fn runs_here(gather: &Gather, ctx: &ExecContext) -> Result<bool> {
     if !ctx.statement.computes_in_stores() {
         return Ok(true);
@@ -50,7 +51,7 @@ pub(crate) fn runs_here(gather: &Gather, ctx: &ExecContext) -> Result<bool> {
         leaf = below;
     }
     if gather.keep_order && partitions::ids(access_of(leaf)?, &ctx.eval)?.len() > 1 {
-        // Somebody has to merge them.
+        // The partitions must be merged in order, which the coprocessor path cannot do.
         return Ok(true);
     }
     let ranges = match &leaf.node {
@@ -84,7 +85,8 @@ pub(crate) fn runs_here(gather: &Gather, ctx: &ExecContext) -> Result<bool> {
     Ok(handles.is_some_and(|handles| handles <= HANDLES_HERE_MAX))
 }
 
-/// How many rows a chain looks at to give so many; `usize::MAX` where it may be all.
+/// Returns the number of rows that a chain scans to produce `needed` rows, or `usize::MAX` if that is
+/// unbounded.
 fn first_rows(plan: &PhysicalPlan, wanted: usize, ctx: &ExecContext) -> Result<usize> {
     let within = |clause: Option<&LimitClause>| match clause {
         Some(clause) => Ok(wanted.min(limit::bounds(clause, &ctx.eval)?.fetch())),
@@ -99,7 +101,7 @@ fn first_rows(plan: &PhysicalPlan, wanted: usize, ctx: &ExecContext) -> Result<u
     }
 }
 
-/// Whether ranges of which each holds few rows are better read by the stores, all in one request.
+/// Returns whether these small ranges are numerous enough to read with one coprocessor request.
 pub(crate) fn is_worth_asking(ranges: &VecDeque<KeyRange>, ctx: &ExecContext) -> bool {
     ctx.statement.computes_in_stores() && ranges.len() > RANGES_HERE_MAX
 }
@@ -117,7 +119,7 @@ pub(crate) fn open(gather: &Gather, plan: &PhysicalPlan, ctx: &ExecContext) -> R
     let mut job = computation(&StorePlan { scan: spec, desc, steps }, gather.keep_order, ctx);
     if wanted.is_some() {
         job.first_page_rows = FIRST_PAGE_ROWS;
-        // Few rows in order are mostly found in the first region.
+        // An ordered query with a limit usually finds its rows in the first region.
         job.concurrency = if gather.keep_order { 1 } else { job.concurrency };
     }
     let (ctx, input) = (ctx.clone(), (*gather.input).clone());
@@ -126,10 +128,11 @@ pub(crate) fn open(gather: &Gather, plan: &PhysicalPlan, ctx: &ExecContext) -> R
     let started = async move {
         let view = ctx.view(access_of(&input)?).await?;
         let mut ranges: Vec<KeyRange> = ranges.into();
-        // Partitions may stand in another order than their keys.
+        // Partition order may differ from key order.
         ranges.sort_by(|a, b| a.start.cmp(&b.start));
         if view.is_known_here_only(&ranges) {
-            // Only here they are known.
+            // The ranges hold uncommitted or session-private data that the stores do not have, so run
+            // locally.
             if let (Some(profile), Some(originals)) = (&ctx.profile, &originals) {
                 profile.add_copy(originals, &input);
             }
@@ -140,7 +143,7 @@ pub(crate) fn open(gather: &Gather, plan: &PhysicalPlan, ctx: &ExecContext) -> R
     Ok(futures::stream::once(started).try_flatten().boxed())
 }
 
-/// A plan as it is sent to the stores.
+/// Builds the coprocessor request for a plan.
 pub(crate) fn computation(plan: &StorePlan, keep_order: bool, ctx: &ExecContext) -> Computation {
     let settings = &ctx.statement.settings;
     Computation {
@@ -154,7 +157,8 @@ pub(crate) fn computation(plan: &StorePlan, keep_order: bool, ctx: &ExecContext)
     }
 }
 
-/// What the stores compute of ranges in key order. `node` is who is said to have asked for it.
+/// Sends a coprocessor request for ranges in key order and returns the resulting rows. Statistics are
+/// attributed to `node`.
 pub(crate) fn computed(
     view: &ReadView,
     ranges: Vec<KeyRange>,
@@ -167,26 +171,26 @@ pub(crate) fn computed(
     pages(Gathering { computing, schema, ctx: ctx.clone(), node, batches: VecDeque::new() })
 }
 
-/// The table that a chain reads.
+/// Returns the table that a chain reads.
 fn access_of(plan: &PhysicalPlan) -> Result<&TableAccess> {
     match (&plan.node, plan.inputs().first()) {
         (PhysicalNode::TableReader(reader), _) => Ok(&reader.access),
         (PhysicalNode::IndexReader(reader), _) => Ok(&reader.access),
         (_, Some(input)) => access_of(input),
-        (_, None) => Err(Error::internal("no store can read this")),
+        (_, None) => Err(Error::internal("coprocessor plan has no table or index reader")),
     }
 }
 
-/// What of the chain is not a step.
+/// The scan at the bottom of a chain.
 struct Chain {
     spec: Arc<ScanSpec>,
     ranges: VecDeque<KeyRange>,
     desc: bool,
-    /// Rows that a reader has to give at most.
+    /// Maximum number of rows that the reader must produce.
     wanted: Option<usize>,
 }
 
-/// The steps of a chain, the reader's first.
+/// Appends the coprocessor steps of a chain, starting with the reader's, and returns its scan.
 fn chain(plan: &PhysicalPlan, steps: &mut Vec<Step>, ctx: &ExecContext) -> Result<Chain> {
     let limit_of = |clause: &Option<LimitClause>| -> Result<Option<usize>> {
         let bounds = clause.as_ref().map(|clause| limit::bounds(clause, &ctx.eval)).transpose()?;
@@ -241,7 +245,7 @@ fn chain(plan: &PhysicalPlan, steps: &mut Vec<Step>, ctx: &ExecContext) -> Resul
             steps.extend(wanted.map(Step::Limit));
             Ok(Chain { wanted, ..below })
         }
-        _ => Err(Error::internal("a store cannot run this part of a plan")),
+        _ => Err(Error::internal("plan node cannot run in the coprocessor")),
     }
 }
 
@@ -272,7 +276,7 @@ impl Gathering {
             self.note(page.is_none());
             let Some(page) = page else { return Ok(None) };
             let answer = copr::Answer::decode(page.data)
-                .map_err(|e| Error::internal(format!("a store's answer cannot be read: {e}")))?;
+                .map_err(|e| Error::internal(format!("failed to decode coprocessor response: {e}")))?;
             self.take(answer, page.was_kept)?;
         }
     }
@@ -306,7 +310,7 @@ impl Gathering {
         Ok(())
     }
 
-    /// Tells EXPLAIN ANALYZE what it took.
+    /// Records the request statistics for EXPLAIN ANALYZE at the end of the stream.
     fn note(&self, at_end: bool) {
         if let Some(profile) = self.ctx.profile.as_ref().filter(|_| at_end) {
             let stats = self.computing.stats();

@@ -1,6 +1,7 @@
-//! Handles from an index, then their rows.
+//! Index lookup: scans an index for handles, then reads their rows.
 //!
-//! Few rows are fetched as they are. Many are looked up by the stores that hold them, which send the wanted columns of those that pass the filter.
+//! A few rows are fetched with batch gets. Many rows are read with a coprocessor request, which returns only
+//! the needed columns of the rows that pass the filter.
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
@@ -27,11 +28,11 @@ use rutile_error::Result;
 use rutile_planner::plan::physical::{IndexLookup, PhysicalPlan};
 use rutile_planner::plan::range::AccessConditions;
 
-/// Rows that are worth a request.
+/// Number of row keys to collect before their rows are fetched.
 const FETCHED_MIN: usize = 8192;
-/// Rows that are worth a plan.
+/// Minimum number of rows for a coprocessor request instead of batch gets.
 const COMPUTED_MIN: usize = 256;
-/// What remembering a row takes beside its key.
+/// Estimated overhead per key in the set of seen rows.
 const SEEN_BYTES: usize = 48;
 
 pub(crate) fn open(reader: &IndexLookup, plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
@@ -60,7 +61,7 @@ pub(crate) fn open(reader: &IndexLookup, plan: &PhysicalPlan, ctx: &ExecContext)
     let first = source(Some(&reader.index), &reader.conditions);
     let also = reader.also.iter().map(|read| source(read.index.as_ref(), &read.conditions));
     let sources = std::iter::once(first).chain(also).collect::<Result<VecDeque<_>>>()?;
-    // The rows of a single range come in the index's order even where nobody has asked for it, as they do from MySQL.
+    // As in MySQL, the rows of a single range are returned in index order even if no order was requested.
     let in_stores = sources.iter().all(|source| matches!(source.entries, Entries::Asked(_)))
         || (in_any_order && reader.is_summed_up);
     let in_stores =
@@ -84,39 +85,40 @@ pub(crate) fn open(reader: &IndexLookup, plan: &PhysicalPlan, ctx: &ExecContext)
     .boxed())
 }
 
-/// A part of an index, or of the table, that finds rows.
+/// Ranges of an index, or of the table, that yield row keys.
 struct Source {
-    /// `None`: the rows themselves.
+    /// The index, or `None` for ranges of the table itself.
     index: Option<Arc<IndexInfo>>,
     entries: Entries,
 }
 
-/// Where the rows' keys come from.
+/// The state of reading row keys from a source.
 enum Entries {
-    /// Pages of entries, or of rows' keys.
+    /// A paged scan of index entries or row keys.
     Read(Pages),
-    /// Many ranges, which the stores are to be asked about.
+    /// Many ranges, for which a coprocessor request has yet to be sent.
     Asked(VecDeque<KeyRange>),
-    /// What they answer.
+    /// The responses to that request.
     Found(RowStream),
 }
 
 struct Reading {
     reader: IndexLookup,
     decoder: BatchDecoder,
-    /// Those that are not read to their end.
+    /// The sources that are not exhausted.
     sources: VecDeque<Source>,
-    /// The rows of the last page of entries.
+    /// Fetches the rows of the last page of entries.
     fetch: RowFetch,
-    /// The same where the stores look them up,
+    /// The rows of the last page of entries, if the coprocessor reads them.
     computed: Option<RowStream>,
-    /// which they can if the order does not matter: the schema of what they give.
+    /// The output schema if the coprocessor may read the rows, which requires that their order does not
+    /// matter.
     in_stores: Option<SchemaRef>,
-    /// By which EXPLAIN ANALYZE knows the reader.
+    /// The key of this node in the EXPLAIN ANALYZE profile.
     node: usize,
     ctx: ExecContext,
     left: usize,
-    /// Rows that were found already, where they may be found again.
+    /// Row keys already returned, if a row can be found more than once.
     seen: HashSet<Bytes>,
     seen_memory: Reservation,
 }
@@ -152,7 +154,8 @@ impl Reading {
         Ok(None)
     }
 
-    /// The rows of many keys as their stores give them; `None` where they have to be fetched.
+    /// Reads the rows of many keys with a coprocessor request. Returns `None` if they must be fetched with
+    /// batch gets.
     fn ask_stores(&self, keys: &[Bytes], view: &ReadView) -> Result<Option<RowStream>> {
         let Some(schema) = self.in_stores.clone().filter(|_| keys.len() >= COMPUTED_MIN) else {
             return Ok(None);
@@ -171,7 +174,7 @@ impl Reading {
         Ok(Some(gather::computed(view, ranges, job, schema, self.node, &self.ctx)))
     }
 
-    /// The keys of the next entries' rows.
+    /// Returns the row keys of the next page of entries.
     async fn next_keys(&mut self, view: &ReadView) -> Result<Option<Vec<Bytes>>> {
         let access = &self.reader.access;
         while let Some(Source { index, entries }) = self.sources.front_mut() {
@@ -186,7 +189,7 @@ impl Reading {
                     page.into_iter().map(key).collect::<Result<Vec<Bytes>>>()?
                 }
                 Entries::Found(found) => {
-                    // A batch has the keys behind one range only; their rows are fetched together.
+                    // A batch holds the keys of only one range, so collect several before fetching.
                     let mut keys = Vec::new();
                     while keys.len() < FETCHED_MIN
                         && let Some(batch) = found.try_next().await?
@@ -220,9 +223,10 @@ impl Reading {
         Ok(None)
     }
 
-    /// The keys without those of rows that were found already.
+    /// Removes the keys of rows that were already returned.
     fn once(&mut self, mut keys: Vec<Bytes>) -> Result<Vec<Bytes>> {
-        // A row has an entry for each element that was asked for, or belongs to several alternatives.
+        // A row repeats if it matches several elements of a multi-valued index or several branches of an
+        // index merge.
         if self.reader.index.is_multi_valued() || !self.reader.also.is_empty() {
             keys.retain(|key| self.seen.insert(key.clone()));
             self.seen_memory.grow(keys.iter().map(|key| key.len() + SEEN_BYTES).sum())?;

@@ -1,4 +1,4 @@
-//! Rows restored from the entries of a covering index.
+//! Covering index scan: decodes rows from index entries alone.
 
 use futures::StreamExt;
 

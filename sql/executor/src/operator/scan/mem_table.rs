@@ -1,4 +1,4 @@
-//! Tables of information_schema: their rows are made when read.
+//! Scans of information_schema tables, whose rows are generated on each read.
 
 use futures::StreamExt;
 
@@ -25,6 +25,6 @@ async fn read(
     let rows = arrow::record_batch::RecordBatchOptions::new().with_row_count(Some(all.num_rows()));
     let columns = access.offsets.iter().map(|offset| all.column(*offset).clone()).collect();
     let batch = arrow::record_batch::RecordBatch::try_new_with_options(schema.arrow(), columns, &rows)
-        .map_err(|error| Error::internal(format!("a system table does not fit its plan: {error}")))?;
+        .map_err(|error| Error::internal(format!("system table does not match the plan's schema: {error}")))?;
     filter::filter(batch, &table.filter, &ctx.eval)
 }

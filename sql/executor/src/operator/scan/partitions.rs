@@ -1,8 +1,9 @@
-//! Which partitions a reader visits, by the values of this execution.
+//! Partition pruning at execution time, using the current parameter values.
 //!
-//! Where conditions leave a few values to each column of the partitioning function, the function itself says where rows with them are. RANGE
-//! and LIST are also compared as keys: what conditions select are ranges of the same bytes that partitions begin and end with. A function
-//! that only grows takes conditions on its column over to its own values.
+//! If the conditions restrict each partitioning column to a few values, the partitioning function is
+//! evaluated on them. RANGE and LIST partitions are also pruned by key: conditions become ranges in the same
+//! encoding as the partition bounds. For a monotonic function, conditions on its column are converted to
+//! conditions on its result.
 
 use std::collections::BTreeSet;
 
@@ -19,10 +20,14 @@ use rutile_error::{Error, Result};
 use rutile_planner::plan::physical::{PartitionRead, TableAccess};
 use rutile_planner::plan::range::{RangeExpr, RangeOp};
 
-/// So many rows are tried at most to find out where they would be.
+/// Maximum number of value combinations on which the partitioning function is evaluated.
 const TRIALS_MAX: usize = 1024;
 
-/// What a table's keys to be read begin with, in the order of its partitions.
+/// Returns the physical table ids to read, in partition order.
+///
+/// # Errors
+///
+/// Fails if a pruning condition or the partitioning function cannot be evaluated.
 pub fn ids(access: &TableAccess, eval: &EvalContext) -> Result<Vec<TableId>> {
     let table = &access.table;
     let (Some(read), Some(partitioning)) = (&access.partitions, &table.partitioning) else {
@@ -31,10 +36,11 @@ pub fn ids(access: &TableAccess, eval: &EvalContext) -> Result<Vec<TableId>> {
     Ok(places(read, table, eval)?.into_iter().map(|place| partitioning.at(place).id).collect())
 }
 
-/// The names of what is read, as EXPLAIN shows them: `None` for a table without partitions.
+/// Returns the names of the partitions to read, as EXPLAIN shows them, or `None` if the table is not
+/// partitioned.
 pub fn names(access: &TableAccess, eval: &EvalContext) -> Option<String> {
     let (read, partitioning) = (access.partitions.as_ref()?, access.table.partitioning.as_ref()?);
-    // A subquery's value may be missing.
+    // Pruning fails if it needs the result of a subquery that has not run.
     let places = places(read, &access.table, eval).ok()?;
     if places.len() == partitioning.physical().count() {
         return Some("all".to_owned());
@@ -53,7 +59,11 @@ pub fn names(access: &TableAccess, eval: &EvalContext) -> Option<String> {
     })
 }
 
-/// The partitions to be read, by their places among those with keys of their own.
+/// Returns the indexes of the physical partitions to read.
+///
+/// # Errors
+///
+/// Fails if a pruning condition or the partitioning function cannot be evaluated.
 pub fn places(read: &PartitionRead, table: &TableInfo, eval: &EvalContext) -> Result<Vec<usize>> {
     let Some(partitioning) = &table.partitioning else { return Ok(vec![0]) };
     let each = read.router.parts_each;
@@ -68,8 +78,13 @@ pub fn places(read: &PartitionRead, table: &TableInfo, eval: &EvalContext) -> Re
     Ok((0..partitioning.partitions.len() * each).filter(is_read).collect())
 }
 
-/// The table as which keys with these values are made, and whose rows they are: `None` if the statement leaves that partition out, or there is
-/// none for them. `columns`: the offsets of the values, which are as stored; those that the partitioning looks at are among them.
+/// Returns the physical table that holds the row with these key values, or `None` if no partition accepts
+/// them or the statement excludes that partition. `columns` are the offsets of `values`, which are in storage
+/// form and must include all partitioning columns.
+///
+/// # Errors
+///
+/// Fails if the partitioning function cannot be evaluated.
 pub fn of_values<'a>(
     access: &'a TableAccess,
     columns: impl Iterator<Item = usize>,
@@ -90,23 +105,28 @@ pub fn of_values<'a>(
     }
 }
 
-/// What one value says of a row's partition.
+/// The partitions that can hold rows with a given value in one column.
 pub struct Home {
     parts_each: usize,
-    /// `None`: nothing. Of a value for which there is no partition it is one that is not there.
+    /// The partition index, or `None` if the value does not determine it. It is out of range if no partition
+    /// accepts the value.
     top: Option<usize>,
     sub: Option<usize>,
 }
 
 impl Home {
-    /// Whether such rows may be in a partition.
+    /// Returns whether such rows can be in the physical partition `index`.
     pub fn may_be(&self, place: usize) -> bool {
         self.top.is_none_or(|top| top == place / self.parts_each)
             && self.sub.is_none_or(|sub| sub == place % self.parts_each)
     }
 }
 
-/// Where rows are that have this value, as stored, in one column.
+/// Returns the partitions that can hold rows with `value`, in storage form, in the column at `offset`.
+///
+/// # Errors
+///
+/// Fails if the partitioning function cannot be evaluated.
 pub fn home_of(read: &PartitionRead, table: &TableInfo, offset: usize, value: Datum) -> Result<Home> {
     let router = &read.router;
     let mut row = vec![Datum::Null; table.columns.len()];
@@ -128,7 +148,7 @@ struct Choice<'a> {
 }
 
 impl Choice<'_> {
-    /// The places of one level; `None`: all.
+    /// Returns the matching partitions of one level, or `None` for all.
     fn of(&self, division: &Division) -> Result<Option<BTreeSet<usize>>> {
         match self.by_trial(division)? {
             Some(places) => Ok(Some(places)),
@@ -141,7 +161,7 @@ impl Choice<'_> {
         found.map_or(&[], |(_, conditions)| conditions)
     }
 
-    /// Whether among the points in time that conditions select there may be some that are none, such as the zeroth of a month.
+    /// Returns whether the conditions may select invalid dates, such as day 0 of a month.
     fn may_select_no_dates(&self, offset: usize, conditions: &[RangeExpr]) -> Result<bool> {
         let ty = compared_type(&self.table.columns[offset].ty);
         let ranges = key_ranges::of_types(std::slice::from_ref(&ty), vec![conditions.to_vec()], self.eval)?;
@@ -156,7 +176,7 @@ impl Choice<'_> {
         Ok(!ranges.iter().all(within_month))
     }
 
-    /// Where the rows would be that conditions leave.
+    /// Prunes by evaluating the partitioning function on every value combination that the conditions allow.
     fn by_trial(&self, division: &Division) -> Result<Option<BTreeSet<usize>>> {
         let mut rows = vec![vec![Datum::Null; self.table.columns.len()]];
         let mut offsets = division.key.offsets();
@@ -182,7 +202,7 @@ impl Choice<'_> {
         Ok(Some(places))
     }
 
-    /// The places whose keys are in the ranges that conditions select.
+    /// Prunes by comparing the conditions' key ranges with the partition bounds.
     fn by_keys(&self, division: &Division) -> Result<Option<BTreeSet<usize>>> {
         let (conditions, or_null) = match &division.key {
             PartitionKey::Columns(columns) => {
@@ -232,10 +252,11 @@ impl Choice<'_> {
     }
 }
 
-/// The key of a NULL.
+/// The key encoding of NULL.
 const NULL_KEY: [u8; 1] = [0];
 
-/// What the values of a column are compared as: a TIMESTAMP in the session's time zone is a DATETIME.
+/// Returns the type in which a column's values are compared: a TIMESTAMP in the session's time zone is a
+/// DATETIME.
 pub fn compared_type(ty: &FieldType) -> FieldType {
     match ty.tp {
         MysqlType::Timestamp => FieldType { tp: MysqlType::DateTime, ..ty.clone() },
@@ -243,21 +264,21 @@ pub fn compared_type(ty: &FieldType) -> FieldType {
     }
 }
 
-/// A function of one point in time whose values never get smaller when it gets later.
+/// A monotonically non-decreasing function of one temporal column.
 struct Growing<'a> {
     expr: &'a Expr,
     name: &'a str,
     offset: usize,
-    /// It gives another value for each of the column's.
+    /// Whether the function is strictly increasing on the column's values.
     strictly: bool,
-    /// It is NULL for dates that are none.
+    /// Whether the function returns NULL for invalid dates.
     or_null: bool,
 }
 
 impl<'a> Growing<'a> {
     fn of(expr: &'a Expr, table: &TableInfo) -> Option<Growing<'a>> {
         let (name, [argument]) = (expr.function_name()?, expr.args()) else { return None };
-        // Dates with zeros are read as they are.
+        // Skip the wrapper that allows dates with zero parts.
         let argument = match (argument.function_name(), argument.args()) {
             (Some("fuzzy_date" | "fuzzy_time"), [inside]) => inside,
             _ => argument,
@@ -271,7 +292,8 @@ impl<'a> Growing<'a> {
         Some(Growing { expr, name, offset: *index, strictly: by_day && or_null, or_null })
     }
 
-    /// Conditions on the column as conditions on the function; some get weaker, some go.
+    /// Converts conditions on the column to conditions on the function's result. Some are weakened or
+    /// dropped.
     fn over(&self, conditions: &[RangeExpr], choice: &Choice<'_>) -> Result<Vec<RangeExpr>> {
         let mut taken = Vec::with_capacity(conditions.len());
         for condition in conditions {
@@ -319,7 +341,7 @@ impl<'a> Growing<'a> {
         }
     }
 
-    /// The function's value for a point in time of the session's zone.
+    /// Evaluates the function for a time in the session's time zone.
     fn value(&self, time: &Datum, choice: &Choice<'_>) -> Result<Option<Expr>> {
         let columns = &choice.table.columns;
         let mut row = vec![Datum::Null; columns.len()];
@@ -333,7 +355,7 @@ impl<'a> Growing<'a> {
         })
     }
 
-    /// Whether what is before, or after, a point in time has smaller, or greater, values than it.
+    /// Returns whether a strict comparison with `time` remains strict on the function's result.
     fn is_exact(&self, time: &Datum, op: RangeOp) -> bool {
         let Datum::Time(time) = time else { return false };
         let at_midnight = time.to_date() == *time;

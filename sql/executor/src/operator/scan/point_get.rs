@@ -1,4 +1,4 @@
-//! The row of one primary or unique key: a key, a get, a row; no tree.
+//! Point get: reads one row by primary or unique key, without an operator tree.
 
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ use rutile_planner::plan::SchemaRef;
 use rutile_planner::plan::logical::LockClause;
 use rutile_planner::plan::physical::{PointGet, PointKey};
 
-/// As a node of a larger plan.
+/// Opens a point get as a node of a larger plan.
 pub(crate) fn open(get: &PointGet, schema: &SchemaRef, ctx: &ExecContext) -> RowStream {
     let (get, schema, ctx) = (get.clone(), Arc::clone(schema), ctx.clone());
     futures::stream::once(async move { run(&get, &schema, &ctx, false).await })
@@ -28,7 +28,12 @@ pub(crate) fn open(get: &PointGet, schema: &SchemaRef, ctx: &ExecContext) -> Row
         .boxed()
 }
 
-/// The row, if there is one that passes. `alone`: the get is the whole statement, so that it may read the newest version.
+/// Returns the row, if it exists and passes the filter. If `is_whole_statement` is true, the get may read the
+/// latest version without a timestamp.
+///
+/// # Errors
+///
+/// Fails if the read or lock fails, or an expression cannot be evaluated.
 pub async fn run(
     get: &PointGet,
     schema: &SchemaRef,
@@ -70,10 +75,10 @@ pub async fn run(
     }
 }
 
-/// Where a key's value comes from.
+/// The way a key is read.
 enum Source {
     View(ReadView),
-    /// The key is locked, and is as it is then.
+    /// The key is locked, and its value is read under the lock.
     Locked(LockClause),
 }
 
@@ -89,7 +94,7 @@ impl Source {
     }
 }
 
-/// The handle, through the index if the key is one's.
+/// Returns the row's handle, looking it up in the unique index if necessary.
 async fn find_handle(
     table: &TableInfo,
     key: &PointKey,
@@ -103,7 +108,7 @@ async fn find_handle(
     entry.map(|value| handle_of_entry(table, index, &entry_key, &value)).transpose()
 }
 
-/// The offsets of a key's columns.
+/// Returns the offsets of a key's columns.
 pub(crate) fn key_columns<'t>(table: &'t TableInfo, key: &'t PointKey) -> impl Iterator<Item = usize> + 't {
     let handle = match table.handle {
         HandleKind::Int { offset } if key.index.is_none() => Some(offset),
@@ -113,7 +118,7 @@ pub(crate) fn key_columns<'t>(table: &'t TableInfo, key: &'t PointKey) -> impl I
     handle.into_iter().chain(index.into_iter().flat_map(|index| &index.columns).map(|part| part.offset))
 }
 
-/// The values of a key's columns as stored; `None` when no row can have them.
+/// Returns a key's values in storage form, or `None` if no row can have them.
 pub(crate) fn key_values(table: &TableInfo, key: &PointKey, ctx: &ExecContext) -> Result<Option<Vec<Datum>>> {
     let mut values = Vec::with_capacity(key.values.len());
     for (offset, value) in key_columns(table, key).zip(&key.values) {

@@ -1,6 +1,7 @@
-//! The shortest path: a prepared SELECT of stored columns by the integer primary key, given as a parameter. One key is made, one
-//! value got, its cells are copied to the client; no statement context, no Arrow, no future. Everything it does not know it
-//! leaves to [`super::point_get`], which answers the same.
+//! The fast path for a prepared SELECT of stored columns by an integer primary key parameter.
+//!
+//! It encodes one key, gets one value and copies its cells to the client, without a statement context, Arrow
+//! or futures. Every other case falls back to `point_get`, which returns the same result.
 
 use bytes::Bytes;
 use rutile_client::ReadView;
@@ -14,15 +15,15 @@ use rutile_catalog::table::row::{Handle, row_key};
 use rutile_error::Result;
 use rutile_planner::plan::{PhysicalNode, Plan, PlanBody, SchemaRef};
 
-/// A plan that can be answered this way, reduced to what that takes.
+/// A plan that qualifies for the fast path, reduced to what that needs.
 #[derive(Debug)]
 pub struct PointRead {
     table: TableId,
-    /// The parameter that is the key.
+    /// Index of the parameter that holds the key.
     param: usize,
-    /// Of the key's column.
+    /// Whether the key column is unsigned.
     unsigned: bool,
-    /// `None` is the key itself, else the stored column's id.
+    /// For each output column, the stored column's id, or `None` for the handle.
     sources: Vec<Option<i64>>,
     /// The result set's columns.
     pub schema: SchemaRef,
@@ -45,7 +46,7 @@ pub enum PointCell<'a> {
 }
 
 impl PointRead {
-    /// The short path of a plan, if it has one.
+    /// Returns the fast path for a plan, if it qualifies.
     pub fn of(plan: &Plan) -> Option<PointRead> {
         let PlanBody::Query(query) = &plan.body else { return None };
         let PhysicalNode::PointGet(get) = &query.node else { return None };
@@ -83,7 +84,8 @@ impl PointRead {
         })
     }
 
-    /// The row, if there is one. `None` when this path does not serve these parameters, or the store would have to wait.
+    /// Reads the row; `Some(None)` means that it does not exist. Returns `None` if the fast path cannot
+    /// handle these parameters or this row, or the read would block.
     pub fn read(&self, params: &[Datum], view: &ReadView) -> Option<Option<PointRow>> {
         let handle = match (self.unsigned, params.get(self.param)?) {
             (false, Datum::Int(value)) => Handle::of_i64(*value),
@@ -93,13 +95,18 @@ impl PointRead {
         };
         let Some(value) = view.try_get(&row_key(self.table, &handle))? else { return Some(None) };
         let row = PointRow { handle, value };
-        // A row from before a column was added needs that column's default.
+        // A row written before a column was added needs that column's default, which only the general path
+        // supplies.
         let stored = RowView::new(&row.value).ok()?;
         let whole = |id: &i64| matches!(stored.cell(*id), Ok(Cell::Null | Cell::Value(_)));
         self.sources.iter().flatten().all(whole).then_some(Some(row))
     }
 
     /// Calls `put` with each cell of a row and its column's type.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the stored row is corrupt.
     pub fn cells(&self, row: &PointRow, mut put: impl FnMut(PointCell<'_>, &FieldType)) -> Result<()> {
         let stored = RowView::new(&row.value)?;
         for (source, column) in self.sources.iter().zip(&self.schema.columns) {
@@ -125,7 +132,7 @@ impl PointRead {
     }
 }
 
-/// Whether a column's stored form is what the client gets, but for the width of integers.
+/// Returns whether a column's stored form can be sent to the client as it is, apart from integer width.
 fn is_plain(ty: &FieldType) -> bool {
     match ty.family() {
         Family::Int => !ty.zerofill && !matches!(ty.tp, MysqlType::Year | MysqlType::Bit),

@@ -1,4 +1,4 @@
-//! From stored rows and index entries to batches of the columns asked for.
+//! Decodes stored rows and index entries into batches of the requested columns.
 
 use std::sync::Arc;
 
@@ -16,7 +16,11 @@ use rutile_error::Result;
 use rutile_planner::plan::logical::{ROW_KEY_OFFSET, row_key_type};
 use rutile_planner::plan::physical::TableAccess;
 
-/// How the columns that `access` reads are found in the table's rows.
+/// Returns the specification for decoding the columns of `access` from table rows.
+///
+/// # Errors
+///
+/// Fails if a column's original default cannot be evaluated.
 pub fn rows_spec(access: &TableAccess, eval: &EvalContext) -> Result<Arc<ScanSpec>> {
     let table = &access.table;
     let mut columns = Vec::with_capacity(access.offsets.len());
@@ -37,7 +41,7 @@ pub fn rows_spec(access: &TableAccess, eval: &EvalContext) -> Result<Arc<ScanSpe
     Ok(Arc::new(ScanSpec { source: ScanSource::Rows, columns }))
 }
 
-/// How the columns that `access` reads are found in the entries of an index that covers them.
+/// Returns the specification for decoding the columns of `access` from the entries of a covering index.
 pub fn entries_spec(access: &TableAccess, index: &IndexInfo) -> Arc<ScanSpec> {
     let table = &access.table;
     let column = |offset: &usize| {
@@ -49,7 +53,7 @@ pub fn entries_spec(access: &TableAccess, index: &IndexInfo) -> Arc<ScanSpec> {
     Arc::new(ScanSpec { source: entries_of(table, index), columns })
 }
 
-/// How the keys of the rows that an index's entries point to are found in the entries.
+/// Returns the specification for decoding row keys from index entries.
 pub fn row_keys_spec(access: &TableAccess, index: &IndexInfo) -> Arc<ScanSpec> {
     let key = ScanColumn { field_type: row_key_type(), from: ColumnFrom::RowKey };
     Arc::new(ScanSpec { source: entries_of(&access.table, index), columns: vec![key] })
@@ -65,18 +69,22 @@ fn entries_of(table: &TableInfo, index: &IndexInfo) -> ScanSource {
     ScanSource::Entries(index.columns.iter().map(part).collect())
 }
 
-/// Decodes pairs to batches of a schema.
+/// Decodes key-value pairs into batches of one schema.
 pub struct BatchDecoder {
     decoder: ScanDecoder,
     schema: SchemaRef,
-    /// The last pairs and their batch, which whoever asked for it works with until the next.
+    /// Memory reserved for the last pairs and their batch, which the caller uses until the next call.
     held: Reservation,
-    /// Who wants to know how many rows there were.
+    /// Receives the count of examined rows.
     stage: Arc<Stage>,
 }
 
 impl BatchDecoder {
-    /// Of a table's rows; for about `capacity` of them at a time.
+    /// Creates a decoder for table rows, sized for about `capacity` rows per batch.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a column's original default cannot be evaluated.
     pub fn of_rows(
         access: &TableAccess,
         schema: SchemaRef,
@@ -87,7 +95,7 @@ impl BatchDecoder {
         Ok(BatchDecoder { decoder, schema, held: eval.memory.reserve(), stage: Arc::clone(&eval.stage) })
     }
 
-    /// Of an index's entries.
+    /// Creates a decoder for the entries of a covering index.
     pub fn of_entries(
         access: &TableAccess,
         index: &IndexInfo,
@@ -98,12 +106,16 @@ impl BatchDecoder {
         BatchDecoder { decoder, schema, held: eval.memory.reserve(), stage: Arc::clone(&eval.stage) }
     }
 
-    /// Whether the pairs' values are not needed.
+    /// Returns whether the keys alone are enough to decode the columns.
     pub fn keys_only(&self) -> bool {
         !self.decoder.needs_value()
     }
 
-    /// The batch of these pairs.
+    /// Decodes `pairs` into a batch.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a pair is corrupt or the memory quota is exceeded.
     pub fn decode(&mut self, pairs: &[KvPair]) -> Result<RecordBatch> {
         let bytes: usize = pairs.iter().map(|pair| pair.key.len() + pair.value.len()).sum();
         self.held.resize(2 * bytes)?;
@@ -115,7 +127,11 @@ impl BatchDecoder {
         filter::batch(&self.schema, arrays, pairs.len())
     }
 
-    /// The batch of one pair.
+    /// Decodes one pair into a batch.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the pair is corrupt.
     pub fn decode_one(&mut self, key: &[u8], value: &[u8]) -> Result<RecordBatch> {
         self.stage.examine(1);
         self.decoder.push(key, value)?;

@@ -1,4 +1,4 @@
-//! Rows of keys, page by page, in the order of the keys.
+//! Fetches rows by key with paged batch gets, preserving the order of the keys.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 
@@ -7,11 +7,11 @@ use rutile_client::{KvPair, ReadView};
 
 use rutile_error::Result;
 
-/// Keys whose rows are wanted.
+/// The keys whose rows remain to be fetched.
 #[derive(Default)]
 pub(crate) struct RowFetch {
     keys: VecDeque<Bytes>,
-    /// Read before their turn.
+    /// Rows that arrived before those of earlier keys.
     ahead: HashMap<Bytes, Bytes>,
 }
 
@@ -20,7 +20,8 @@ impl RowFetch {
         RowFetch { keys: keys.into(), ahead: HashMap::new() }
     }
 
-    /// The rows of the next keys, as far as they are there: as many as fit into an answer. `None` when all keys are read.
+    /// Returns the existing rows of the next keys, as many as fit in one response, or `None` when all keys
+    /// have been read.
     pub(crate) async fn next(&mut self, view: &ReadView) -> Result<Option<Vec<KvPair>>> {
         if self.keys.is_empty() {
             return Ok(None);

@@ -1,4 +1,4 @@
-//! Rows of ranges of handles, decoded page by page.
+//! Table scan: reads ranges of handles and decodes the rows page by page.
 
 use std::collections::VecDeque;
 
@@ -40,12 +40,12 @@ pub(crate) fn open(reader: &TableReader, schema: &SchemaRef, ctx: &ExecContext) 
     .boxed())
 }
 
-/// How many rows the reader has to give at most.
+/// Returns the maximum number of rows that a reader must produce.
 pub(crate) fn left(bounds: Option<Bounds>) -> usize {
     bounds.map_or(usize::MAX, Bounds::fetch)
 }
 
-/// The keys of several ranges that hold one row each at most; these are read together.
+/// If there are several ranges and each holds at most one row, returns their keys for a batch get.
 pub(crate) fn single_rows(reader: &TableReader, ranges: &VecDeque<KeyRange>) -> Option<Vec<Bytes>> {
     if ranges.len() < 2 || reader.keep_order || reader.limit.is_some() {
         return None;
@@ -73,7 +73,7 @@ pub(crate) fn single_rows(reader: &TableReader, ranges: &VecDeque<KeyRange>) -> 
     ranges.iter().map(key).collect()
 }
 
-/// Where the rows are.
+/// The way the rows are read.
 enum Rows {
     Ranges(Pages),
     Keys(RowFetch),
@@ -109,22 +109,22 @@ impl Reading {
     }
 }
 
-/// The pairs of several ranges, in order; those of partitions merged where the order of keys matters.
+/// A paged scan of several ranges, in order. Partitions are merged if key order is required.
 pub(crate) struct Pages {
     sources: VecDeque<Source>,
     options: ScanOptions,
 }
 
-/// The pairs of ranges of one table or partition.
+/// The scan of one table's or partition's ranges.
 struct Source {
     ranges: VecDeque<KeyRange>,
     scanner: Option<Scanner>,
-    /// Read before their turn.
+    /// Pairs that were read but not returned yet.
     ahead: VecDeque<KvPair>,
 }
 
 impl Pages {
-    /// `bounds` only where every pair is a row of the output.
+    /// Creates a scan. Pass `bounds` only if every pair becomes an output row.
     pub(crate) fn new(
         mut ranges: VecDeque<KeyRange>,
         desc: bool,
@@ -156,7 +156,7 @@ impl Pages {
         Pages { sources, options }
     }
 
-    /// The next page; `None` at the end.
+    /// Returns the next page, or `None` at the end.
     pub(crate) async fn next(&mut self, view: &ReadView) -> Result<Option<Vec<KvPair>>> {
         match self.sources.len() {
             0 => Ok(None),
@@ -165,7 +165,7 @@ impl Pages {
         }
     }
 
-    /// Pairs of all partitions in the order of their keys, up to where one has to be read on.
+    /// Merges the partitions' pairs in key order, until one partition's buffer is empty.
     async fn merged(&mut self, view: &ReadView) -> Result<Option<Vec<KvPair>>> {
         let options = self.options;
         let unread = self.sources.iter_mut().filter(|source| source.ahead.is_empty());
@@ -178,7 +178,7 @@ impl Pages {
         self.sources.retain(|source| !source.ahead.is_empty());
         let mut page = Vec::new();
         while self.sources.iter().all(|source| !source.ahead.is_empty()) {
-            // Behind the partition's id they are the same table's.
+            // Keys are comparable after the partition id prefix.
             let order = |a: &usize, b: &usize| self.sources[*a].next_key().cmp(self.sources[*b].next_key());
             let places = 0..self.sources.len();
             let next = if options.reverse { places.max_by(order) } else { places.min_by(order) };
@@ -190,7 +190,7 @@ impl Pages {
 }
 
 impl Source {
-    /// What the next pair's key is behind the id of its partition.
+    /// Returns the next pair's key without the partition id prefix.
     fn next_key(&self) -> &[u8] {
         self.ahead.front().and_then(|pair| pair.key.get(PREFIX_LEN..)).unwrap_or_default()
     }

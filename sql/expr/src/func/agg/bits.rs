@@ -1,4 +1,4 @@
-//! BIT_AND, BIT_OR and BIT_XOR: never NULL, neutral over no rows.
+//! BIT_AND, BIT_OR and BIT_XOR. They never return NULL; an empty input yields the identity value.
 
 use std::sync::Arc;
 
@@ -17,6 +17,7 @@ use crate::func::bits::is_bytes;
 use crate::func::registry;
 use crate::types::{Datum, FieldType};
 
+/// The operation of a bitwise aggregate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Op {
     And,
@@ -46,7 +47,7 @@ impl Op {
     }
 }
 
-/// Builds one of the three.
+/// Resolves BIT_AND, BIT_OR or BIT_XOR.
 pub fn resolve(call: AggregateCall) -> Aggregate {
     let op = match call.name.to_ascii_lowercase().as_str() {
         "bit_and" => Op::And,
@@ -160,7 +161,7 @@ impl GroupsAccumulator for Bits {
 
 impl Grouped for Bits {
     fn retract(&mut self, values: &[ArrayRef]) -> Result<()> {
-        // Only XOR undoes itself.
+        // Only XOR is its own inverse.
         self.update_batch(values, &vec![0; values[0].len()], None, 1)
     }
 

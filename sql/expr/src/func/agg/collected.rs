@@ -1,4 +1,5 @@
-//! Accumulators that must keep the values themselves: DISTINCT, and what is sorted at the end.
+//! Support for accumulators that must retain their input values: DISTINCT aggregates and those that sort at
+//! the end.
 
 use std::sync::Arc;
 
@@ -13,17 +14,17 @@ use crate::array::{Reader, array_of};
 use crate::index_key::{self, KeyPart};
 use crate::types::{Datum, FieldType};
 
-/// The state of such an accumulator: one binary string.
+/// Returns the state fields of such an accumulator: a single binary string.
 pub fn state_fields(name: &str) -> Vec<FieldRef> {
     vec![Arc::new(Field::new(format!("{name}[values]"), DataType::Binary, true))]
 }
 
-/// The binary strings of a state column.
+/// Returns the non-NULL binary strings of a state column.
 pub fn state_bytes(states: &[ArrayRef]) -> Vec<&[u8]> {
     states[0].as_binary::<i32>().iter().flatten().collect()
 }
 
-/// Passes each value of a number type on once.
+/// Wraps a numeric accumulator and forwards each distinct value once.
 #[derive(Debug)]
 pub struct Distinct<G> {
     field_type: FieldType,

@@ -1,4 +1,5 @@
-//! The value of each group's first row, for groups that have rows: what a key shows, and ANY_VALUE.
+//! First-row aggregate: the value of each group's first row. Used for ANY_VALUE and for the original value of
+//! a group key.
 
 use std::sync::Arc;
 
@@ -11,7 +12,8 @@ use datafusion_expr::{
     Accumulator, AggregateUDF, AggregateUDFImpl, EmitTo, GroupsAccumulator, Signature, Volatility,
 };
 
-/// Over values of a type. Only with keys: without them there is a group even of no rows.
+/// Creates the aggregate for values of `data_type`. It requires group keys, because without them even an
+/// empty input has one group.
 pub fn udaf(data_type: DataType) -> Arc<AggregateUDF> {
     let signature = Signature::variadic_any(Volatility::Immutable);
     Arc::new(AggregateUDF::from(FirstUdaf { data_type, signature }))
@@ -41,7 +43,7 @@ impl AggregateUDFImpl for FirstUdaf {
     }
 
     fn accumulator(&self, _: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
-        internal_err!("first rows of groups without keys")
+        internal_err!("first-row aggregate requires group keys")
     }
 
     fn groups_accumulator_supported(&self, _: AccumulatorArgs) -> bool {
@@ -53,9 +55,9 @@ impl AggregateUDFImpl for FirstUdaf {
     }
 }
 
-/// The values of the groups that each batch has brought.
+/// The first value of each group, in one array per input batch.
 struct Firsts {
-    /// At least one.
+    /// Never empty.
     pieces: Vec<ArrayRef>,
     groups: usize,
     bytes: usize,

@@ -1,4 +1,4 @@
-//! GROUP_CONCAT([DISTINCT] … ORDER BY … SEPARATOR …).
+//! `GROUP_CONCAT([DISTINCT] … ORDER BY … SEPARATOR …)`.
 
 use std::cmp::Ordering;
 use std::hash::{Hash, Hasher};
@@ -22,7 +22,12 @@ use crate::row::{self, RowView};
 use crate::types::field_type::LENGTH_UNSPECIFIED;
 use crate::types::{Collation, Datum, FieldType};
 
-/// Builds it: the first argument is the text, the others are the sort keys.
+/// Resolves GROUP_CONCAT. The first resolved argument is the concatenated string, and the others are the sort
+/// keys.
+///
+/// # Errors
+///
+/// Fails if the arguments have an illegal mix of collations.
 pub fn resolve(ctx: &Arc<EvalContext>, call: AggregateCall) -> Result<Aggregate> {
     let text = registry::resolve(ctx, "concat", call.args)?;
     let collation = text.field_type().collation;
@@ -96,7 +101,7 @@ impl AggregateUDFImpl for Concat {
     }
 }
 
-/// The texts of a group with their sort keys, in the order they came.
+/// The strings of one group with their sort keys, in input order.
 #[derive(Debug)]
 struct Collector {
     spec: Concat,

@@ -12,7 +12,7 @@ use crate::func::json::member_name;
 use crate::types::json::{Json, View};
 use crate::types::{Datum, FieldType, MysqlType};
 
-/// Builds it: one argument makes an array, two an object.
+/// Resolves a JSON aggregate. One argument builds an array, and two build an object.
 pub fn resolve(call: AggregateCall) -> Aggregate {
     let udaf = Documents {
         types: call.args.iter().map(|arg| arg.field_type().clone()).collect(),
@@ -55,7 +55,7 @@ impl AggregateUDFImpl for Documents {
     }
 }
 
-/// The values of a group in the order they came, with the names they have in an object.
+/// The values of one group in input order, with their member names when building an object.
 #[derive(Debug)]
 struct Collector {
     types: Vec<FieldType>,

@@ -1,5 +1,6 @@
-//! Aggregate functions: MySQL's result types over DataFusion's machinery. COUNT, MIN and MAX of what compares natively, STDDEV,
-//! VARIANCE and ANY_VALUE are DataFusion's own; the rest is ours.
+//! Aggregate functions with MySQL's result types, built on DataFusion's accumulators. COUNT, STDDEV,
+//! VARIANCE, ANY_VALUE, and MIN and MAX of natively comparable types use DataFusion's implementations. The
+//! others are implemented here.
 
 mod bits;
 mod collected;
@@ -23,35 +24,36 @@ use crate::expr::Expr;
 use crate::types::field_type::{Family, LENGTH_UNSPECIFIED, NOT_FIXED_DECIMALS};
 use crate::types::{Collation, Datum, FieldType, MysqlType};
 
-/// What was written: `name([DISTINCT] args [ORDER BY …] [SEPARATOR …])`.
+/// An unresolved aggregate call: `name([DISTINCT] args [ORDER BY …] [SEPARATOR …])`.
 #[derive(Debug, Clone, Default)]
 pub struct AggregateCall {
-    /// In lower case.
+    /// Function name in lower case.
     pub name: String,
     /// Empty for COUNT(*).
     pub args: Vec<Expr>,
     pub distinct: bool,
-    /// GROUP_CONCAT's ORDER BY; true is descending.
+    /// ORDER BY keys of GROUP_CONCAT, each with a descending flag.
     pub order_by: Vec<(Expr, bool)>,
-    /// GROUP_CONCAT's SEPARATOR; a comma when not given.
+    /// SEPARATOR of GROUP_CONCAT; the default is a comma.
     pub separator: Option<String>,
 }
 
-/// An aggregate ready for DataFusion: build it with `AggregateExprBuilder::new(udaf, args…)` and `.with_distinct(distinct)`.
+/// A resolved aggregate. Pass it to DataFusion with `AggregateExprBuilder::new(udaf, args…)` and
+/// `.with_distinct(distinct)`.
 #[derive(Debug, Clone)]
 pub struct Aggregate {
     pub udaf: Arc<AggregateUDF>,
-    /// The arguments, converted; they may differ in number from what was written.
+    /// The converted arguments. Their number may differ from that of the call.
     pub args: Vec<Expr>,
-    /// DISTINCT that DataFusion must carry out.
+    /// True if DataFusion must apply DISTINCT.
     pub distinct: bool,
-    /// The type of the result, whose Arrow type is that of the aggregate's output.
+    /// Result type. Its Arrow type matches the output of `udaf`.
     pub field_type: FieldType,
-    /// The result over no rows: 0 for COUNT, NULL for most.
+    /// Result for an empty input: 0 for COUNT and NULL for most others.
     pub empty: Datum,
 }
 
-/// Is this the name of an aggregate function?
+/// Returns true if `name` is an aggregate function.
 #[must_use]
 pub fn is_aggregate(name: &str) -> bool {
     const NAMES: &[&str] = &[
@@ -78,7 +80,12 @@ pub fn is_aggregate(name: &str) -> bool {
     NAMES.iter().any(|n| n.eq_ignore_ascii_case(name))
 }
 
-/// Builds an aggregate.
+/// Resolves an aggregate call to its implementation and result type.
+///
+/// # Errors
+///
+/// Returns `FunctionDoesNotExist`, `WrongParamCount` or `WrongArguments`, or a collation error for
+/// GROUP_CONCAT.
 pub fn resolve(ctx: &Arc<EvalContext>, call: AggregateCall) -> Result<Aggregate> {
     let name = call.name.to_ascii_lowercase();
     let many = matches!(name.as_str(), "count" | "group_concat" | "json_objectagg");
@@ -125,10 +132,10 @@ fn resolve_count(call: AggregateCall) -> Result<Aggregate> {
 fn resolve_extreme(ctx: &EvalContext, call: AggregateCall) -> Aggregate {
     let is_max = call.name.eq_ignore_ascii_case("max");
     let arg = call.args.into_iter().next().unwrap_or_else(Expr::null);
-    // An ENUM or SET is compared as the text that it is.
+    // ENUM and SET values are compared as strings.
     let arg =
         if arg.field_type().family() == Family::Enum { registry::to_string(ctx, arg, None) } else { arg };
-    // The least of years is a number: 0, not 0000.
+    // MIN and MAX of a YEAR are plain numbers: 0, not 0000.
     let field_type = match arg.field_type().tp {
         MysqlType::Year => FieldType::bigint_unsigned(),
         _ => FieldType { zerofill: false, ..arg.field_type().clone().with_not_null(false) },
@@ -167,7 +174,7 @@ fn resolve_deviation(call: AggregateCall) -> Aggregate {
     Aggregate { udaf, args, distinct: false, field_type, empty: Datum::Null }
 }
 
-/// The precision that SUM and AVG start from.
+/// Returns the argument precision from which the result precision of SUM and AVG is derived.
 fn exact_precision(expr: &Expr) -> u32 {
     coercion::precision_of(expr)
 }

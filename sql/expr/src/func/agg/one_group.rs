@@ -1,19 +1,23 @@
-//! A grouped accumulator used where there is one group only.
+//! Adapts a `GroupsAccumulator` to the `Accumulator` interface for a single group.
 
 use arrow::array::{Array, ArrayRef};
 use datafusion_common::{Result, ScalarValue};
 use datafusion_expr::{Accumulator, EmitTo, GroupsAccumulator};
 
-/// What a grouped accumulator of ours must do besides, so that it can serve as a plain one.
+/// Additional operations that a `GroupsAccumulator` needs in order to serve as an `Accumulator`.
 pub trait Grouped: GroupsAccumulator + Clone + std::fmt::Debug + Sync + 'static {
-    /// Takes values out again, for sliding windows.
+    /// Removes previously added values, for sliding windows.
+    ///
+    /// # Errors
+    ///
+    /// Fails if retraction is unsupported or the result overflows.
     fn retract(&mut self, values: &[ArrayRef]) -> Result<()>;
 
-    /// Can it take values out?
+    /// Returns true if `retract` is supported.
     fn can_retract(&self) -> bool;
 }
 
-/// One group.
+/// An `Accumulator` that feeds all rows to group 0 of a `GroupsAccumulator`.
 #[derive(Debug)]
 pub struct OneGroup<G>(pub G);
 
@@ -31,7 +35,7 @@ impl<G: Grouped> Accumulator for OneGroup<G> {
     }
 
     fn evaluate(&mut self) -> Result<ScalarValue> {
-        // A window asks again after more rows: answer from a copy.
+        // A window evaluates again after adding more rows, so evaluate a copy.
         let mut copy = self.0.clone();
         copy.update_batch(&[], &[], None, 1)?;
         ScalarValue::try_from_array(&copy.evaluate(EmitTo::All)?, 0)

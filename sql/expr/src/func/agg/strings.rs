@@ -1,5 +1,5 @@
-//! Aggregates that keep one string for each group: MIN and MAX where the collation does not order bytes, and BIT_AND, BIT_OR and
-//! BIT_XOR of binary strings, which must be of one length.
+//! Aggregates whose state is one string per group: MIN and MAX with a non-bytewise collation, and BIT_AND,
+//! BIT_OR and BIT_XOR of equal-length binary strings.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::array::array_of;
 use crate::func::compare::Bytes;
 use crate::types::{Datum, FieldType};
 
-/// What becomes of a group's string and another one.
+/// The operation that combines a group's state with the next string.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Fold {
     Min,
@@ -26,13 +26,13 @@ pub enum Fold {
     Bits(Op),
 }
 
-/// Over a string type.
+/// Creates the aggregate for a string type.
 pub fn udaf(fold: Fold, field_type: &FieldType) -> Arc<AggregateUDF> {
     let signature = Signature::variadic_any(Volatility::Immutable);
     Arc::new(AggregateUDF::from(StringUdaf { fold, field_type: field_type.clone(), signature }))
 }
 
-/// The bits of no rows.
+/// Returns the result of a bitwise aggregate for an empty input.
 pub fn neutral(op: Op, field_type: &FieldType) -> Vec<u8> {
     vec![op.neutral() as u8; field_type.flen.min(511) as usize]
 }
@@ -88,7 +88,7 @@ impl AggregateUDFImpl for StringUdaf {
 struct Strings {
     fold: Fold,
     field_type: FieldType,
-    /// `None` where no value came yet.
+    /// `None` until the group has received a value.
     groups: Vec<Option<Vec<u8>>>,
 }
 

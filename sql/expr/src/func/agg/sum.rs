@@ -1,4 +1,4 @@
-//! SUM and AVG: exact over exact numbers, DOUBLE over the rest.
+//! SUM and AVG. The result is exact for exact numeric input, and DOUBLE otherwise.
 
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ use crate::func::registry;
 use crate::types::field_type::{Family, NOT_FIXED_DECIMALS};
 use crate::types::{Datum, Decimal, FieldType};
 
-/// Digits of the sum that travels between partial and final aggregation.
+/// Precision of the sum passed from partial to final aggregation.
 const STATE_PRECISION: u8 = 76;
 
 /// Builds SUM or AVG.
@@ -73,7 +73,7 @@ impl SumUdaf {
             counts: Vec::new(),
             totals: match self.from.family() {
                 Family::Double => Totals::Double(Vec::new()),
-                // 128 bits take 10^10 values of 28 digits.
+                // An i128 holds the sum of 10^10 values of 28 digits.
                 _ if self.from.decimal_precision() <= 28 => Totals::Small(Vec::new()),
                 _ => Totals::Large(Vec::new()),
             },
@@ -150,7 +150,7 @@ fn overflow(name: &str) -> datafusion_common::DataFusionError {
     Error::DataOutOfRange { kind: "DECIMAL", expr: format!("{name}()") }.into()
 }
 
-/// Calls `add` for each row that counts.
+/// Calls `add` for each non-NULL row that passes the filter.
 fn each_row(
     array: &dyn Array,
     groups: &[usize],
@@ -210,7 +210,7 @@ impl Sums {
         self.add_exact(group, I256::new(value), sign)
     }
 
-    /// Adds a value of each row. Source and sums are told apart outside the loop.
+    /// Adds one value per row. Dispatch on the input and sum types happens outside the loop.
     fn add_all<V: Copy + Into<i128>>(&mut self, values: &[V], groups: &[usize]) -> DfResult<()> {
         let rows = groups.iter().copied().zip(values.iter().map(|value| (*value).into()));
         let (counts, mut overflows) = (&mut self.counts[..], false);
@@ -220,7 +220,7 @@ impl Sums {
                 (totals[group], overflows) = (total, overflows | overflow);
                 counts[group] += 1;
             }),
-            // No number of rows fills the upper half.
+            // No realistic number of 128-bit values can overflow 256 bits.
             Totals::Large(totals) => rows.for_each(|(group, value)| {
                 totals[group] = totals[group].wrapping_add(I256::new(value));
                 counts[group] += 1;
@@ -271,7 +271,7 @@ impl Sums {
         }
     }
 
-    /// Takes the first groups (or all) out.
+    /// Removes and returns the groups selected by `emit`.
     fn take(&mut self, emit: EmitTo) -> (Vec<i64>, Totals) {
         let counts = emit.take_needed(&mut self.counts);
         let totals = match &mut self.totals {

@@ -20,10 +20,10 @@ use crate::expr::eval::Value;
 use crate::expr::{Function, Scope};
 use crate::types::{Collation, Datum};
 
-/// The collation's sort key of a string.
+/// Computes the collation sort key of a string.
 pub static SORT_KEY: Function = Function::strict("sort_key", sort_key).vectorized(sort_key_vector);
 
-/// This family's functions.
+/// Registry entries for the comparison functions.
 pub static ENTRIES: &[Entry] = &[
     Entry::custom(Function::strict("=", eq).vectorized(vector), 2, 2, resolve_comparison),
     Entry::custom(Function::with_nulls("<=>", null_safe_eq), 2, 2, resolve_comparison),
@@ -48,7 +48,7 @@ pub static ENTRIES: &[Entry] = &[
     Entry::fixed(Function::strict("row_key", row_key), 1, MANY, &[Arg::Any], ret::binary),
 ];
 
-/// Orders two values of one type (integers may differ in sign); NULL never gets here.
+/// Compares two values of the same type; integers may differ in signedness. NULL sorts first.
 #[must_use]
 pub fn compare_datums(a: &Datum, b: &Datum, collation: Collation) -> Ordering {
     match (a, b) {
@@ -157,7 +157,7 @@ fn strcmp(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(Datum::Int(order(scope, args) as i64))
 }
 
-/// INTERVAL(n, a, b, …): how many of the ascending values are not above n.
+/// INTERVAL(n, a, b, …): returns the number of ascending values that are less than or equal to `n`.
 fn interval(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     if args[0].is_null() {
         return Ok(Datum::Int(-1));
@@ -249,7 +249,7 @@ where
     }
 }
 
-/// The same comparison with the sides swapped.
+/// Returns the equivalent comparison operator for swapped operands.
 pub(super) fn mirrored(name: &'static str) -> &'static str {
     match name {
         "<" => ">",
@@ -337,7 +337,7 @@ fn strings(scope: &Scope<'_>, name: &str, a: &ArrayRef, b: &Value, rows: usize) 
     }
 }
 
-/// A string array of either kind, as bytes.
+/// Byte-level access to a `Utf8` or `Binary` array.
 pub(super) enum Bytes<'a> {
     String(&'a StringArray),
     Binary(&'a BinaryArray),
@@ -358,10 +358,10 @@ impl<'a> Bytes<'a> {
     }
 }
 
-/// Texts of a batch that are remembered.
+/// Maximum number of distinct strings per batch whose IN result is cached.
 const KNOWN_VALUES_MAX: usize = 256;
 
-/// `column IN (constants)` of integers, and of strings whose collation compares bytes.
+/// Vectorized `column IN (constants)` for integers and strings.
 fn in_vector(scope: &Scope<'_>, args: &[Value], rows: usize) -> Option<Result<Value>> {
     let Value::Array(array) = &args[0] else { return None };
     let list: Vec<&Datum> = args[1..].iter().map(Value::as_scalar).collect::<Option<_>>()?;
@@ -382,7 +382,7 @@ fn in_vector(scope: &Scope<'_>, args: &[Value], rows: usize) -> Option<Result<Va
         let set: ahash::AHashSet<Vec<u8>> =
             list.iter().map(|v| v.as_bytes().map(|b| collation.sort_key(b))).collect::<Option<_>>()?;
         let mut key = Vec::new();
-        // Columns that are asked for one of several words often hold few different ones.
+        // Columns tested with IN often have low cardinality, so cache the result per value.
         let mut known: ahash::AHashMap<&[u8], bool> = ahash::AHashMap::new();
         let mut contains = |bytes| {
             if let Some(hit) = known.get(bytes) {
@@ -408,7 +408,8 @@ fn in_vector(scope: &Scope<'_>, args: &[Value], rows: usize) -> Option<Result<Va
     Some(Ok(Value::Array(Arc::new(values.collect::<Int64Array>()))))
 }
 
-/// The values of a row as one memcomparable string; NULL when any is NULL, as COUNT(DISTINCT a, b) wants it.
+/// Encodes the arguments as one memcomparable key. The result is NULL if any argument is NULL, as
+/// COUNT(DISTINCT a, b) requires.
 fn row_key(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     let mut key = Vec::new();
     for (index, value) in args.iter().enumerate() {

@@ -1,8 +1,11 @@
-//! What one side of a join has, told to whoever reads the other side: a set of keys that takes a few others for its own.
+//! Runtime filter: a Bloom filter over the join keys of the build side, pushed down to the scan of the probe
+//! side.
 //!
-//! A Bloom filter of 64-bit blocks: each key sets four bits of one of them, and there are 16 bits for a key, so that one foreign key in
-//! a hundred passes. Other processes test it, so hashes are the same on every machine. Source: Putze, Sanders, Singler, "Cache-,
-//! Hash- and Space-Efficient Bloom Filters" (WEA '07) §3.
+//! This is a blocked Bloom filter with 64-bit blocks. Each key sets four bits in one block, and there are 16
+//! bits per key, which gives a false positive rate of about 1%. Other processes probe the filter, so the hash
+//! must be identical on every machine.
+//!
+//! Source: Putze, Sanders, Singler, "Cache-, Hash- and Space-Efficient Bloom Filters" (WEA '07) §3.
 
 use std::sync::Arc;
 
@@ -19,31 +22,32 @@ use crate::types::{Collation, Datum, FieldType};
 const KEYS_PER_BLOCK: usize = 4;
 const BLOCK_BYTES: usize = size_of::<u64>();
 
-/// `in_key_set(key, set)`: whether the key may be in the set; NULL holds all keys. Not SQL's.
+/// Internal function `in_key_set(key, filter)`: tests whether the filter may contain the key. A NULL filter
+/// matches all keys.
 pub static IN_KEY_SET: Function =
     Function::with_nulls("in_key_set", scalar).vectorized(vector).lazily(in_place);
 
-/// Whether `key` may be in the set that `set` will be.
+/// Builds an expression that tests `key` against the filter that `filter` evaluates to.
 #[must_use]
 pub fn is_in(key: Expr, set: Expr) -> Expr {
     let (args, field_type) = (vec![key, set], FieldType::boolean());
     Expr::Call(Box::new(Call { func: &IN_KEY_SET, args, field_type, collation: Collation::Binary }))
 }
 
-/// The type of a set.
+/// Returns the field type of a serialized filter.
 #[must_use]
 pub fn set_type() -> FieldType {
     FieldType::varchar(u32::MAX, Collation::Binary)
 }
 
-/// Keys as they come.
+/// Collects key hashes and builds a runtime filter from them.
 #[derive(Debug, Default)]
 pub struct KeySet {
     hashes: Vec<u64>,
 }
 
 impl KeySet {
-    /// Whether keys of this type can be told apart by their bytes.
+    /// Returns true if keys of this type can be hashed by their bytes.
     #[must_use]
     pub fn holds(ty: &DataType) -> bool {
         matches!(
@@ -52,32 +56,32 @@ impl KeySet {
         )
     }
 
-    /// Adds what is not NULL.
+    /// Adds all non-NULL keys.
     pub fn add(&mut self, keys: &ArrayRef) {
         let hashes = &mut self.hashes;
         hashes.reserve(keys.len());
         for_each_hash(keys, |_, hash| hashes.push(hash));
     }
 
-    /// How many keys came.
+    /// Returns the number of keys added.
     #[must_use]
     pub fn len(&self) -> usize {
         self.hashes.len()
     }
 
-    /// Whether none came.
+    /// Returns true if no keys have been added.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.hashes.is_empty()
     }
 
-    /// Bytes that the keys take until the set is made.
+    /// Returns the memory used by the collected hashes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.hashes.capacity() * size_of::<u64>()
     }
 
-    /// The set.
+    /// Builds the serialized filter.
     #[must_use]
     pub fn finish(self) -> Datum {
         let mut blocks = vec![0u64; self.hashes.len().div_ceil(KEYS_PER_BLOCK).max(1)];
@@ -93,12 +97,12 @@ fn block_of(hash: u64, blocks: usize) -> usize {
     ((u128::from(hash) * blocks as u128) >> 64) as usize
 }
 
-/// Four bits by the lower end of the hash; the upper one chooses the block.
+/// Selects four bits using the low end of the hash; the high end selects the block.
 fn bits_of(hash: u64) -> u64 {
     1 << (hash & 63) | 1 << (hash >> 6 & 63) | 1 << (hash >> 12 & 63) | 1 << (hash >> 18 & 63)
 }
 
-/// Every bit of the input has a part in every bit of the output (the finalizer of SplitMix64).
+/// Mixes the bits of `value` with the SplitMix64 finalizer.
 fn mixed(mut value: u64) -> u64 {
     value = (value ^ (value >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
     value = (value ^ (value >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
@@ -115,7 +119,7 @@ fn hash_of_bytes(bytes: &[u8]) -> u64 {
     mixed(hash)
 }
 
-/// Calls `visit` with the row and the hash of each key that is not NULL; `None` for types that [`KeySet::holds`] not.
+/// Calls `visit` with the row and hash of each non-NULL key. Returns `None` for an unsupported type.
 fn for_each_hash(keys: &ArrayRef, mut visit: impl FnMut(usize, u64)) -> Option<()> {
     let nulls = keys.nulls();
     let rows = (0..keys.len()).filter(|row| nulls.is_none_or(|nulls| nulls.is_valid(*row)));
@@ -140,7 +144,7 @@ fn for_each_hash(keys: &ArrayRef, mut visit: impl FnMut(usize, u64)) -> Option<(
     Some(())
 }
 
-/// A set may have megabytes: it is read where it is, among the parameters.
+/// Evaluates the filter directly from the parameter list, to avoid copying what may be megabytes.
 fn in_place(scope: &Scope<'_>, input: &Input<'_>) -> Result<Value> {
     let Scope { ctx, call } = scope;
     let key = call.args[0].eval_value(ctx, input)?;
@@ -174,7 +178,7 @@ fn scalar(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     let key = Value::Array(repeat(scope.arg_type(0), &args[0], 1)?);
     let found = match vector(scope, &[key, Value::Scalar(args[1].clone())], 1) {
         Some(Ok(Value::Array(found))) => found.as_primitive::<Int64Type>().value(0) != 0,
-        // Of what it cannot tell apart, all may be in it.
+        // An unsupported key type always matches.
         _ => true,
     };
     Ok(Datum::bool(found))
@@ -188,14 +192,14 @@ mod tests {
     use super::*;
     use crate::EvalContext;
 
-    /// How many of the keys pass the test of a set of others.
+    /// Returns how many of `keys` pass a filter built from `set`.
     fn passing(set: ArrayRef, keys: ArrayRef, ty: FieldType) -> usize {
         let mut known = KeySet::default();
         known.add(&set);
         let test = is_in(Expr::column(0, "k", ty), Expr::literal(known.finish(), set_type()));
         let schema = Schema::new(vec![Field::new("k", keys.data_type().clone(), true)]);
-        let batch = RecordBatch::try_new(Arc::new(schema), vec![keys]).expect("a batch");
-        let found = test.eval_predicate(&EvalContext::default(), &batch).expect("a truth value");
+        let batch = RecordBatch::try_new(Arc::new(schema), vec![keys]).expect("batch is valid");
+        let found = test.eval_predicate(&EvalContext::default(), &batch).expect("predicate evaluates");
         found.iter().filter(|found| *found == Some(true)).count()
     }
 

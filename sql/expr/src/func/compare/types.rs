@@ -1,4 +1,6 @@
-//! In which type a comparison takes place: MySQL's rules, and the conversions that follow from them.
+//! Comparison type resolution: chooses the type in which operands are compared and inserts the conversions.
+//!
+//! See "Type Conversion in Expression Evaluation" in the MySQL manual.
 
 use std::sync::atomic::Ordering;
 
@@ -15,7 +17,7 @@ use crate::types::field_type::{DECIMAL_PRECISION_MAX, Family, LENGTH_UNSPECIFIED
 use crate::types::time::parse::{DateRules, parse_datetime, parse_duration};
 use crate::types::{Collation, Datum, Decimal, FieldType, MysqlType, Time};
 
-/// In which type two values are compared.
+/// The type in which two values are compared.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum CompareAs {
     Int,
@@ -39,7 +41,7 @@ fn is_number(expr: &Expr) -> bool {
     expr.field_type().is_numeric()
 }
 
-/// MySQL's rules for the type of a comparison of two values.
+/// Chooses the comparison type for two operands by MySQL's rules.
 fn compare_as(ctx: &EvalContext, a: &Expr, b: &Expr, name: &str) -> Result<CompareAs> {
     let (fa, fb) = (a.field_type().family(), b.field_type().family());
     let fsp = a.field_type().fsp().max(b.field_type().fsp());
@@ -70,7 +72,8 @@ fn compare_as(ctx: &EvalContext, a: &Expr, b: &Expr, name: &str) -> Result<Compa
         (Family::Time, Family::Time | Family::Duration | Family::String | Family::Enum)
         | (Family::Duration | Family::String | Family::Enum, Family::Time) => CompareAs::Time(fsp),
         (Family::Duration, Family::Duration) => CompareAs::Duration(fsp),
-        // A constant text is read as TIME beside a column; any other stays a text.
+        // A constant string is converted to TIME when compared with a TIME column. Otherwise the operands are
+        // compared as strings.
         (Family::Duration, Family::String | Family::Enum) if is_column(a) && may_be_duration(b) => {
             CompareAs::Duration(fsp)
         }
@@ -86,7 +89,7 @@ fn compare_as(ctx: &EvalContext, a: &Expr, b: &Expr, name: &str) -> Result<Compa
         (Family::Int | Family::Enum | Family::Decimal, Family::Int | Family::Enum | Family::Decimal) => {
             CompareAs::Decimal
         }
-        // A temporal and a number: by the temporal's number form.
+        // A temporal value and a number are compared numerically.
         _ => CompareAs::Double,
     })
 }
@@ -99,7 +102,8 @@ fn decimal_type(exprs: &[&Expr]) -> FieldType {
     FieldType::decimal(whole + u32::from(scale), scale)
 }
 
-/// Is there no DECIMAL for both, one of them a constant? They are compared each with its own scale then.
+/// Returns true if no DECIMAL type can hold both operands and one of them is constant. Each then keeps its
+/// own scale.
 fn is_beyond_decimal(a: &Expr, b: &Expr) -> bool {
     let scale = |e: &Expr| u32::from(e.field_type().decimal_scale());
     let whole = |e: &Expr| coercion::precision_of(e).saturating_sub(scale(e));
@@ -107,7 +111,8 @@ fn is_beyond_decimal(a: &Expr, b: &Expr) -> bool {
     digits > DECIMAL_PRECISION_MAX && (a.columns().is_empty() || b.columns().is_empty())
 }
 
-/// As a DECIMAL of the value's own scale. A column is wrapped: no index knows the other side's scale.
+/// Converts to a DECIMAL of the operand's own scale. A column is wrapped in a cast so that no index is used,
+/// because an index cannot represent the other operand's scale.
 fn as_own_decimal(ctx: &EvalContext, expr: Expr) -> Expr {
     let own = decimal_type(&[&expr]);
     match &expr {
@@ -116,16 +121,16 @@ fn as_own_decimal(ctx: &EvalContext, expr: Expr) -> Expr {
     }
 }
 
-/// What becomes of a constant text that is no date, beside a value that is one.
+/// How to handle a string constant that is compared with a date but is not a valid date.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum NoDate {
-    /// Error 1525: of a plain comparison.
+    /// Fail with error 1525. Used for plain comparisons.
     Refused,
-    /// The zero date: of BETWEEN and of lists.
+    /// Use the zero date. Used for BETWEEN and IN.
     Zero,
 }
 
-/// A constant text beside a date, which must be one itself. Parameters are taken as they come.
+/// Validates a string constant that is compared with a date. Parameters are not checked.
 fn date_constant(ctx: &EvalContext, expr: Expr, with: &FieldType, otherwise: NoDate) -> Result<Expr> {
     if !expr.field_type().is_string() || !with.is_temporal_with_date() || is_hex_literal(&expr) {
         return Ok(expr);
@@ -152,7 +157,7 @@ fn date_constant(ctx: &EvalContext, expr: Expr, with: &FieldType, otherwise: NoD
     }
 }
 
-/// Is this a constant text that a TIME column can hold?
+/// Returns true if `expr` is a constant that may be a valid TIME.
 fn may_be_duration(expr: &Expr) -> bool {
     match expr {
         Expr::Literal { value, .. } => value.as_str().is_none_or(|text| parse_duration(text).is_some()),
@@ -166,10 +171,10 @@ fn convert_to(ctx: &EvalContext, expr: Expr, to: &CompareAs, decimal: &FieldType
     }
     match to {
         CompareAs::Int if is_hex_literal(&expr) => registry::cast(expr, FieldType::bigint_unsigned()),
-        // The number of an ENUM or SET is what its array holds.
+        // The array of an ENUM or SET already holds its numeric value.
         CompareAs::Int => expr,
         CompareAs::Json => crate::func::json::key(crate::func::json::as_json(expr)),
-        // One scale is enough: a difference in precision does not matter.
+        // Only the scale must match; a difference in precision does not matter.
         CompareAs::Decimal if is_decimal_of_scale(&expr, decimal) => expr,
         CompareAs::Decimal => registry::cast(expr, decimal.clone()),
         CompareAs::Double => registry::to_double(registry::to_number(expr)),
@@ -204,7 +209,7 @@ fn with_type(expr: Expr, field_type: FieldType) -> Expr {
     }
 }
 
-/// `n = '5'` and `n = 5.0` compare integers when the constant is one.
+/// Converts a literal with an integer value, so that `n = '5'` and `n = 5.0` compare integers.
 fn literal_as_int(expr: Expr, other: &Expr) -> Expr {
     if other.field_type().family() != Family::Int || matches!(other, Expr::Literal { .. }) {
         return expr;
@@ -218,7 +223,8 @@ fn literal_as_int(expr: Expr, other: &Expr) -> Expr {
     exact.map_or(expr, Expr::int)
 }
 
-/// The number that a constant is, exactly; `None` for an approximate one and for a text that is more than digits.
+/// Returns the exact numeric value of a constant, or `None` for an approximate number or a string that is not
+/// a plain number.
 fn exact_number(value: &Datum) -> Option<Decimal> {
     match value {
         Datum::Decimal(number) => Some(*number),
@@ -235,8 +241,9 @@ fn exact_number(value: &Datum) -> Option<Decimal> {
     }
 }
 
-/// The integer to compare integers with in place of an exact number, and how: one that lies between two integers, or beyond all,
-/// exchanges `<` and `<=`, `>` and `>=`. `None` where no integer says the same.
+/// Rewrites a comparison of an integer with an exact number as an operator and an integer bound. If the
+/// number is fractional or out of range, `<` and `<=`, or `>` and `>=`, may be exchanged. Returns `None` if
+/// there is no equivalent integer comparison.
 fn int_bound(name: &'static str, number: &Decimal) -> Option<(&'static str, i128)> {
     const MIN: i128 = i64::MIN as i128;
     const MAX: i128 = u64::MAX as i128;
@@ -252,8 +259,8 @@ fn int_bound(name: &'static str, number: &Decimal) -> Option<(&'static str, i128
     }
 }
 
-/// A constant beside a column becomes the value of the column's type that it would be stored as, where nothing is lost by that: so it
-/// is compared exactly, and can be looked up in an index.
+/// Converts a constant that is compared with a column to the column's type if this is lossless, so that the
+/// comparison is exact and can use an index. Returns the possibly adjusted operator with it.
 fn stored_constant(
     ctx: &EvalContext,
     name: &'static str,
@@ -267,7 +274,7 @@ fn stored_constant(
                 Datum::Int(number) => Some(*number),
                 other => exact_number(other).map(|number| number.to_i64().0),
             };
-            // 0 is 0 and '0' is 2000, which nobody means here.
+            // Zero is ambiguous (0 means year 0, '0' means 2000), so it is not converted.
             let year = number.filter(|number| *number > 0).and_then(|n| assignment::year_of_number(n, false));
             year.map(|year| Expr::literal(Datum::UInt(year), FieldType::bigint_unsigned()))
         }
@@ -298,7 +305,7 @@ fn stored_constant(
     (name, found.unwrap_or(constant))
 }
 
-/// A conversion that loses nothing; what was cut is compared as it came.
+/// Runs a conversion and discards the result if it raised a warning; the original value is then compared.
 fn without_warning(
     ctx: &EvalContext,
     convert: impl FnOnce(&EvalContext) -> Result<Option<Expr>>,
@@ -313,7 +320,7 @@ fn decimal_literal(number: Decimal) -> Expr {
     Expr::literal(Datum::Decimal(number), field_type)
 }
 
-/// Temporal constants are parsed when the plan is made.
+/// Folds a conversion of literals, so that temporal constants are parsed at plan time.
 fn fold_constant(ctx: &EvalContext, expr: Expr) -> Expr {
     if expr.args().iter().all(|a| matches!(a, Expr::Literal { .. })) { expr.fold(ctx, false) } else { expr }
 }
@@ -323,8 +330,8 @@ pub(crate) fn resolve_comparison(ctx: &EvalContext, entry: &'static Entry, args:
     compare(ctx, entry.function.name, a, b, NoDate::Refused)
 }
 
-/// A parameter beside a column of numbers, when its value is a number in another form: the value itself, so that it is compared as the
-/// column's values are, and found in an index.
+/// Replaces a parameter with its value if it is compared with a numeric column and holds a number of a
+/// different type. The comparison then uses the column's type and can use an index.
 fn embedded_param(ctx: &EvalContext, expr: Expr, column: &Expr) -> Expr {
     let (Expr::Param { index, field_type }, Expr::Column { field_type: to, .. }) = (&expr, column) else {
         return expr;
@@ -369,7 +376,7 @@ fn compare(ctx: &EvalContext, name: &'static str, a: Expr, b: Expr, no_date: NoD
     Ok(entry.call(args, FieldType::boolean().with_not_null(name == "<=>"), collation))
 }
 
-/// One type for all that a list has.
+/// Converts all operands of a list to one comparison type.
 fn unify(ctx: &EvalContext, args: Vec<Expr>, name: &str) -> Result<(Vec<Expr>, Collation)> {
     let first = args[0].clone();
     if args.len() > 2 && args.iter().all(|arg| arg.field_type().has_charset()) {
@@ -404,7 +411,8 @@ fn unify(ctx: &EvalContext, args: Vec<Expr>, name: &str) -> Result<(Vec<Expr>, C
     Ok((args, collation))
 }
 
-/// `x BETWEEN a AND b` is `x >= a AND x <= b`, each side in a type of its own; but where texts and numbers meet, all are numbers.
+/// Rewrites `x BETWEEN a AND b` as `x >= a AND x <= b`. Each comparison has its own type, except that a mix
+/// of strings and numbers is compared numerically.
 pub(crate) fn resolve_between(ctx: &EvalContext, _: &'static Entry, args: Vec<Expr>) -> Result<Expr> {
     let families: Vec<Family> = args.iter().map(|arg| arg.field_type().family()).collect();
     let is_text = |family: &Family| matches!(family, Family::String | Family::Enum);
@@ -449,7 +457,7 @@ pub(crate) fn resolve_in(ctx: &EvalContext, entry: &'static Entry, args: Vec<Exp
     let mixed = families.windows(2).any(|w| w[0] != w[1])
         && !args.iter().all(|a| is_number(a) || a.field_type().family() == Family::Null);
     if mixed {
-        // Values of several kinds: each is compared in its own type.
+        // The values have different types, so each is compared separately.
         let tests = args.drain(1..).map(|value| compare(ctx, "=", first.clone(), value, NoDate::Zero));
         let tests = tests.collect::<Result<Vec<Expr>>>()?;
         return registry::resolve(ctx, "or", tests);
@@ -458,7 +466,7 @@ pub(crate) fn resolve_in(ctx: &EvalContext, entry: &'static Entry, args: Vec<Exp
     Ok(entry.call(args, FieldType::boolean(), collation))
 }
 
-/// GREATEST and LEAST: dates among them make dates of the others.
+/// Resolves GREATEST and LEAST. If any argument is a date, all are converted to dates.
 pub(crate) fn resolve_extreme(ctx: &EvalContext, entry: &'static Entry, args: Vec<Expr>) -> Result<Expr> {
     let families: Vec<Family> = args.iter().map(|arg| arg.field_type().family()).collect();
     let fsp =

@@ -9,11 +9,12 @@ use crate::types::field_type::LENGTH_UNSPECIFIED;
 use crate::types::{Collation, Datum, FieldType};
 
 const ARGS: &[Arg] = &[Arg::Str];
-/// The most bytes of what a key is derived with.
+/// Maximum size of a key derivation function (KDF) option.
 const OPTION_BYTES_MAX: usize = 255;
 const ITERATIONS_DEFAULT: u32 = 1000;
 
-/// The mode is the session's, so no store can compute them.
+/// Defines a cipher function. It depends on the session's `block_encryption_mode`, so it cannot be pushed
+/// down.
 const fn cipher(name: &'static str, scalar: crate::expr::ScalarFn) -> Function {
     Function::with_nulls(name, scalar).volatility(Volatility::Stable)
 }
@@ -42,7 +43,7 @@ fn ret_decrypted(t: &Typing<'_>) -> FieldType {
     FieldType::varchar(byte_length(t), Collation::Binary)
 }
 
-/// An argument in the bytes of its character set.
+/// Returns an argument encoded in its own character set.
 pub(crate) fn raw(scope: &Scope<'_>, args: &[Datum], at: usize) -> Vec<u8> {
     match &args[at] {
         Datum::String(text) => scope.arg_type(at).collation.charset().encode(text).into_owned(),
@@ -60,7 +61,7 @@ fn option(scope: &Scope<'_>, args: &[Datum], at: usize) -> Result<Vec<u8>> {
     Ok(option)
 }
 
-/// The key that the arguments give, from the second on.
+/// Derives the encryption key from the key and KDF arguments.
 fn key(scope: &Scope<'_>, args: &[Datum], length: usize) -> Result<Vec<u8>> {
     let key = raw(scope, args, 1);
     if args.len() < 4 {
@@ -93,7 +94,7 @@ fn key(scope: &Scope<'_>, args: &[Datum], length: usize) -> Result<Vec<u8>> {
     }
 }
 
-/// The initialization vector, which ECB has no use for.
+/// Returns the initialization vector, which ECB ignores.
 fn vector(scope: &Scope<'_>, args: &[Datum], mode: CipherMode) -> Result<[u8; BLOCK_BYTES]> {
     let function = scope.call.func.name;
     if mode.chaining == Chaining::Ecb {

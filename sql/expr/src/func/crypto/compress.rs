@@ -1,4 +1,5 @@
-//! COMPRESS() and its way back: the length of the text in four bytes, then what zlib makes of it.
+//! COMPRESS, UNCOMPRESS and UNCOMPRESSED_LENGTH. The format is the 4-byte uncompressed length followed by
+//! zlib data.
 
 use std::io::{Read, Write};
 
@@ -19,7 +20,7 @@ pub(crate) const ENTRIES: &[Entry] = &[
 ];
 
 const LENGTH_BYTES: usize = 4;
-/// The other bits of the length are not MySQL's.
+/// MySQL ignores the top two bits of the length.
 const LENGTH_MASK: u32 = 0x3FFF_FFFF;
 
 fn compress(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
@@ -32,7 +33,7 @@ fn compress(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     let _ = encoder.write_all(&text);
     let mut packed = encoder.finish().unwrap_or_default();
     if packed.last() == Some(&b' ') {
-        // CHAR columns would cut it off.
+        // A CHAR column would strip the trailing space.
         packed.push(b'.');
     }
     Ok(Datum::Bytes(packed))
@@ -69,7 +70,7 @@ fn uncompressed_length(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(Datum::Int(length.unwrap_or(0).into()))
 }
 
-/// The length that stands in front of compressed text.
+/// Reads the uncompressed length from the header.
 fn length_of(packed: &[u8]) -> Option<u32> {
     let (length, _) = packed.split_first_chunk::<LENGTH_BYTES>().filter(|(_, rest)| !rest.is_empty())?;
     Some(u32::from_le_bytes(*length) & LENGTH_MASK)

@@ -55,7 +55,7 @@ pub(crate) const ENTRIES: &[Entry] = &[
     Entry::fixed(Function::with_nulls("is_ipv4_mapped", is_ipv4_mapped), 1, 1, &[Arg::Any], ret::boolean),
 ];
 
-/// A string's bytes in its own character set.
+/// Returns the first argument encoded in its own character set.
 fn raw(scope: &Scope<'_>, args: &[Datum]) -> Vec<u8> {
     match &args[0] {
         Datum::String(s) => scope.arg_type(0).collation.charset().encode(s).into_owned(),
@@ -105,7 +105,8 @@ fn uuid_text(_: &Scope<'_>, _: &[Datum]) -> Result<Datum> {
     Ok(Datum::String(uuid::Uuid::now_v1(&node).to_string()))
 }
 
-/// A byte of the server's own, the seconds since 1970 when it was first asked, and a counter of 24 bits that may run into them.
+/// UUID_SHORT: a random per-process byte, the Unix time of the first call in seconds, and a 24-bit counter
+/// that may carry into the time.
 fn uuid_short(_: &Scope<'_>, _: &[Datum]) -> Result<Datum> {
     static NEXT: LazyLock<AtomicU64> = LazyLock::new(|| {
         let started = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_secs());
@@ -115,7 +116,8 @@ fn uuid_short(_: &Scope<'_>, _: &[Datum]) -> Result<Datum> {
     Ok(Datum::UInt(NEXT.fetch_add(1, Ordering::Relaxed)))
 }
 
-/// 32 hexadecimal digits, with dashes after the 8th, 12th, 16th and 20th or none, in braces or not.
+/// Parses 32 hexadecimal digits, either without dashes or with dashes after the 8th, 12th, 16th and 20th and
+/// optional braces.
 fn parse_uuid(text: &str) -> Option<uuid::Uuid> {
     let bare = text.strip_prefix('{').map_or(Some(text), |rest| rest.strip_suffix('}'))?;
     if bare.len() == 36 || (bare.len() == 32 && !text.starts_with('{')) {
@@ -129,7 +131,7 @@ fn is_uuid(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(Datum::Int(i64::from(parse_uuid(text(&args[0])).is_some())))
 }
 
-/// The swapped form puts the time's high parts first, so that UUIDs of version 1 sort by time.
+/// Moves the high parts of the timestamp first, so that version 1 UUIDs sort by time.
 fn swapped(b: [u8; 16]) -> [u8; 16] {
     [b[6], b[7], b[4], b[5], b[0], b[1], b[2], b[3], b[8], b[9], b[10], b[11], b[12], b[13], b[14], b[15]]
 }
@@ -167,7 +169,7 @@ fn bin_to_uuid(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(Datum::String(uuid::Uuid::from_bytes(raw).to_string()))
 }
 
-/// NULL for what is no address, with a warning that shows the argument as it was written.
+/// Returns NULL for an invalid argument, with a warning that shows the argument expression.
 pub(crate) fn bad_argument(scope: &Scope<'_>, kind: &'static str) -> Result<Datum> {
     let arg = &scope.call.args[0];
     let written = if arg.function_name() == Some("cast") { &arg.args()[0] } else { arg };
@@ -176,7 +178,7 @@ pub(crate) fn bad_argument(scope: &Scope<'_>, kind: &'static str) -> Result<Datu
     Ok(Datum::Null)
 }
 
-/// `a.b.c.d`, or fewer parts of which the last fills the rest.
+/// Parses `a.b.c.d`, or a short form whose last part is the low-order byte.
 fn inet_aton(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     let parts: Option<Vec<u64>> = text(&args[0])
         .split('.')
@@ -199,7 +201,7 @@ fn inet_ntoa(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     }
 }
 
-/// `a.b.c.d` of up to three digits each, leading zeros allowed.
+/// Parses `a.b.c.d` with up to three digits per part. Leading zeros are allowed.
 fn ipv4_of(text: &str) -> Option<[u8; 4]> {
     let byte = |part: &str| {
         let plain = (1..=3).contains(&part.len()) && part.bytes().all(|b| b.is_ascii_digit());
@@ -238,7 +240,8 @@ fn inet6_ntoa(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(Datum::String(ipv6_text(Ipv6Addr::from(v6))))
 }
 
-/// The longest run of zero groups becomes `::`, one group, too; addresses that hold an IPv4 one end in it.
+/// Formats an IPv6 address. The longest run of zero groups, even of length one, becomes `::`. An embedded
+/// IPv4 address is written in dotted form.
 fn ipv6_text(address: Ipv6Addr) -> String {
     let groups = address.segments();
     let (mut best, mut run) = (0..0, 0..0);
@@ -269,7 +272,7 @@ fn is_ipv6(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(Datum::Int(i64::from(ipv6_of(text(&args[0])).is_some())))
 }
 
-/// An IPv4 address in the last bytes of an IPv6 one, behind `prefix`.
+/// Tests whether an IPv6 address consists of `prefix` followed by an IPv4 address.
 fn holds_ipv4(scope: &Scope<'_>, args: &[Datum], prefix: [u8; 12]) -> Result<Datum> {
     if args[0].is_null() {
         return Ok(Datum::Null);
@@ -280,7 +283,7 @@ fn holds_ipv4(scope: &Scope<'_>, args: &[Datum], prefix: [u8; 12]) -> Result<Dat
 }
 
 fn is_ipv4_compat(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
-    // `::` and `::1` are addresses of their own.
+    // `::` and `::1` are not IPv4-compatible addresses.
     let is_own = bytes(&args[0]).get(12..).is_some_and(|last| last[..3] == [0; 3] && last[3] < 2);
     Ok(match holds_ipv4(scope, args, [0; 12])? {
         Datum::Int(1) if is_own => Datum::Int(0),

@@ -67,12 +67,12 @@ fn ret_key(_: &Typing<'_>) -> FieldType {
     FieldType::varchar(LENGTH_UNSPECIFIED, Collation::Binary)
 }
 
-/// What orders, groups and joins documents: a binary string.
+/// Returns an expression for the binary key by which documents are sorted, grouped and joined.
 pub fn key(document: Expr) -> Expr {
     call("json_key", document, FieldType::varchar(LENGTH_UNSPECIFIED, Collation::Binary))
 }
 
-/// A value as a document: texts are JSON strings.
+/// Converts an expression to JSON. A string becomes a JSON string and is not parsed.
 pub fn as_json(value: Expr) -> Expr {
     match value.field_type().family() {
         Family::Json => value,
@@ -91,7 +91,7 @@ pub(super) fn json_error(code: u16, message: impl Into<String>) -> Error {
     Error::Json { code, message: message.into() }
 }
 
-/// An argument that must be a document, in its stored form.
+/// Returns a document argument in the binary JSON format, parsing it if it is a string.
 pub(super) fn document<'a>(scope: &Scope<'_>, args: &'a [Datum], at: usize) -> Result<Cow<'a, [u8]>> {
     let function = match scope.call.func.name {
         "member_of" => "member of",
@@ -125,7 +125,7 @@ pub(super) fn path(value: &Datum) -> Result<Path> {
     Path::parse(text(value)).map_err(json::bad_path)
 }
 
-/// A path that means one value at most.
+/// Parses a path that may not contain wildcards or ranges.
 pub(super) fn plain_path(value: &Datum) -> Result<Path> {
     let path = path(value)?;
     match path.is_wild() {
@@ -137,7 +137,7 @@ pub(super) fn plain_path(value: &Datum) -> Result<Path> {
     }
 }
 
-/// An argument as a part of a document.
+/// Converts an argument to a JSON value without parsing it.
 pub(super) fn part(scope: &Scope<'_>, args: &[Datum], at: usize) -> Json {
     Json::of(&args[at], scope.arg_type(at))
 }
@@ -158,7 +158,7 @@ fn valid(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     }))
 }
 
-/// NULL for calls with an argument that is NULL; what is no document is an error before that.
+/// Returns NULL for a call with a NULL argument, after validating the document arguments that precede it.
 pub(super) fn null_after(scope: &Scope<'_>, args: &[Datum], documents: usize) -> Result<Datum> {
     for at in 0..documents {
         if args[at].is_null() {
@@ -178,7 +178,8 @@ fn extract(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(parts_at(&document, &paths))
 }
 
-/// What paths find in a document: the part itself, where there can be one only.
+/// Returns the values matched by `paths` as an array, or the value itself for a single path without
+/// wildcards.
 fn parts_at(document: &[u8], paths: &[Path]) -> Datum {
     let view = View::new(document);
     let found: Vec<View<'_>> = paths.iter().flat_map(|path| path.find(view)).collect();
@@ -189,12 +190,12 @@ fn parts_at(document: &[u8], paths: &[Path]) -> Datum {
     }
 }
 
-/// Of stored documents nothing is copied but what is found.
+/// Vectorized JSON_EXTRACT over binary documents. Only the matched values are copied.
 fn extract_vector(scope: &Scope<'_>, args: &[Value], rows: usize) -> Option<Result<Value>> {
     let Value::Array(documents) = &args[0] else { return None };
     let documents =
         documents.as_binary_opt::<i32>().filter(|_| scope.arg_type(0).family() == Family::Json)?;
-    // What is wrong with a path is said row by row.
+    // An invalid path falls back to row-by-row evaluation, which reports the error.
     let constant = |arg: &Value| arg.as_scalar().filter(|path| !path.is_null()).and_then(|it| path(it).ok());
     let paths = args[1..].iter().map(constant).collect::<Option<Vec<Path>>>()?;
     let mut found = ColumnBuilder::new(scope.ret(), rows);
@@ -207,7 +208,7 @@ fn extract_vector(scope: &Scope<'_>, args: &[Value], rows: usize) -> Option<Resu
     Some(Ok(Value::Array(found.finish())))
 }
 
-/// The document whose rows JSON_TABLE gives.
+/// Returns the input document of JSON_TABLE.
 fn table_document(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(Datum::Bytes(document(scope, args, 0)?.into_owned()))
 }
@@ -258,7 +259,11 @@ fn object(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(stored(&Json::object(members)))
 }
 
-/// The name that a value gives a member.
+/// Converts a value to an object member name.
+///
+/// # Errors
+///
+/// Returns error 3158 for NULL and error 3144 for a binary string.
 pub fn member_name(value: &Datum, ty: &FieldType) -> Result<String> {
     match value.is_null() {
         true => Err(json_error(3158, "JSON documents may not contain NULL member names.")),
@@ -308,7 +313,7 @@ fn contains(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(Datum::bool(holds(&view.to_tree(), &wanted)))
 }
 
-/// `one` is true.
+/// Parses the `one_or_all` argument. Returns true for `one`.
 fn one_or_all(value: &Datum, function: &str) -> Result<bool> {
     match text(value) {
         word if word.eq_ignore_ascii_case("one") => Ok(true),
@@ -330,7 +335,7 @@ fn contains_path(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
         if value.is_null() {
             return Ok(Datum::Null);
         }
-        // The first that is there, or is not, decides.
+        // Stop at the first match for `one`, or at the first miss for `all`.
         if path(value)?.find(View::new(&document)).is_empty() != one {
             return Ok(Datum::bool(one));
         }
@@ -367,7 +372,7 @@ fn keys(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     let mut found = Some(View::new(&document));
     if let Some(value) = args.get(1) {
         for leg in plain_path(value)?.0 {
-            // Here an object is not taken for an array of its own.
+            // Unlike in other functions, an object is not autowrapped in an array here.
             let is_cell = matches!(leg, Leg::Cell(_));
             let inner = found.filter(|view| !is_cell || view.is_array());
             found = inner.and_then(|view| Path(vec![leg]).find(view).first().copied());
@@ -378,7 +383,7 @@ fn keys(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(stored(&Json::Array(names.collect())))
 }
 
-/// With a path it is the length of what JSON_EXTRACT() finds.
+/// Resolves JSON_LENGTH. With a path, it is the length of the JSON_EXTRACT() result.
 fn resolve_length(ctx: &EvalContext, entry: &'static Entry, mut args: Vec<Expr>) -> Result<Expr> {
     if args.len() == 2 {
         args = vec![super::registry::resolve(ctx, "json_extract", args)?];
@@ -430,7 +435,7 @@ fn search(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     })
 }
 
-/// Every scalar within the wanted values, with the path to it.
+/// Visits every scalar under the `roots`, with its path.
 fn walk<'a>(
     value: View<'a>,
     legs: &mut Vec<Leg>,
@@ -461,12 +466,12 @@ fn pretty(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(Datum::String(json::pretty(&tree(scope, args, 0)?)))
 }
 
-/// What the document takes in MySQL.
+/// Returns the size that the document would have in MySQL's binary format.
 fn storage_size(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(Datum::Int(json::size::stored(&tree(scope, args, 0)?) as i64))
 }
 
-/// Documents are always stored anew.
+/// Always 0, because documents are never updated in place.
 fn storage_free(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     document(scope, args, 0).map(|_| Datum::Int(0))
 }

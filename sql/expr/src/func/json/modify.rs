@@ -1,4 +1,5 @@
-//! JSON functions that make a changed document of one: each looks at the paths one after the other, in the document as it is by then.
+//! JSON functions that modify documents. Paths are applied from left to right, each to the result of the
+//! previous one.
 
 use super::{json_error, null_after, part, plain_path, ret_json, stored, tree};
 use crate::error::{Error, Result};
@@ -22,7 +23,7 @@ pub(crate) const ENTRIES: &[Entry] = &[
     Entry::fixed(changes("json_merge_patch", merge_patch), 2, MANY, &[Arg::Any], ret_json),
 ];
 
-/// What a path without wildcards means; what is no array is taken for one of its own value.
+/// Returns the value at a path without wildcards. A non-array is autowrapped as a one-element array.
 fn find<'j>(value: &'j mut Json, legs: &[Leg]) -> Option<&'j mut Json> {
     let Some((leg, rest)) = legs.split_first() else { return Some(value) };
     let next = match (leg, value) {
@@ -46,7 +47,7 @@ fn set_member(members: &mut Vec<(String, Json)>, name: &str, value: Json) {
     }
 }
 
-/// Adds a value where a path's parent is there and has no such member or cell yet.
+/// Adds a value at a path whose parent exists but does not have that member or element.
 fn add(document: &mut Json, legs: &[Leg], value: Json) {
     let Some((last, parents)) = legs.split_last() else { return };
     let Some(parent) = find(document, parents) else { return };
@@ -67,7 +68,7 @@ fn add(document: &mut Json, legs: &[Leg], value: Json) {
     }
 }
 
-/// Goes through pairs of a path and a value.
+/// Applies `change` to the document for each path-value pair.
 fn each_pair(
     scope: &Scope<'_>,
     args: &[Datum],
@@ -128,7 +129,7 @@ fn append(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     })
 }
 
-/// JSON_ARRAY_INSERT(): the cells behind move.
+/// JSON_ARRAY_INSERT(): shifts the following elements to the right.
 fn insert_cell(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     each_pair(scope, args, |document, legs, value| {
         let Some((Leg::Cell(index), parents)) = legs.split_last() else {
@@ -184,7 +185,7 @@ fn merge_patch(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     merged(scope, args, patch)
 }
 
-/// Members of one name are merged, everything else becomes an array.
+/// JSON_MERGE_PRESERVE: merges objects member by member and concatenates everything else as arrays.
 fn preserve(a: Json, b: Json) -> Json {
     match (a, b) {
         (Json::Object(mut members), Json::Object(others)) => {
@@ -208,7 +209,7 @@ fn preserve(a: Json, b: Json) -> Json {
     }
 }
 
-/// RFC 7396: null removes a member.
+/// JSON_MERGE_PATCH (RFC 7396): a null value removes the member.
 fn patch(target: Json, with: Json) -> Json {
     let Json::Object(changes) = with else { return with };
     let mut members = match target {

@@ -17,11 +17,11 @@ pub(crate) const ENTRIES: &[Entry] = &[
 ];
 
 thread_local! {
-    /// The schema used last: mostly all rows have the same.
+    /// The most recently compiled schema. Usually all rows use the same one.
     static LAST: RefCell<Option<(Datum, Arc<Schema>)>> = const { RefCell::new(None) };
 }
 
-/// An argument with the members of its objects as they were written.
+/// Parses an argument, preserving the order of object members.
 fn written(scope: &Scope<'_>, args: &[Datum], at: usize) -> Result<Json> {
     match &args[at] {
         Datum::String(text) => {

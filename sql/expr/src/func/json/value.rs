@@ -1,4 +1,4 @@
-//! JSON_VALUE: a scalar of a document as a value of a type.
+//! JSON_VALUE: extracts a scalar from a document and converts it to a SQL type.
 
 use crate::context::EvalContext;
 use crate::convert;
@@ -13,7 +13,7 @@ use crate::types::time::parse;
 use crate::types::time::parse::DateRules;
 use crate::types::{Collation, Datum, FieldType, MysqlType};
 
-/// What there is instead of a value.
+/// The action of an ON EMPTY or ON ERROR clause.
 pub enum Returning {
     Null,
     Error,
@@ -27,7 +27,8 @@ fn unresolvable(_: &EvalContext, entry: &'static Entry, _: Vec<Expr>) -> Result<
     Err(Error::WrongParamCount { function: entry.function.name.to_owned() })
 }
 
-/// The call. Its arguments are the document, the path, and for "empty" and "error" whether that is one and the value otherwise.
+/// Builds a JSON_VALUE call. Its arguments are the document, the path and, for each of ON EMPTY and ON ERROR,
+/// a raise-error flag and a default value.
 #[must_use]
 pub fn call(document: Expr, path: &str, ty: FieldType, on_empty: Returning, on_error: Returning) -> Expr {
     let mut args = vec![document, Expr::string(path, Collation::Utf8mb4Bin)];
@@ -78,7 +79,7 @@ fn value(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     }
 }
 
-/// The type's name in error 1690.
+/// Returns the type name used in error 1690.
 fn kind(ty: &FieldType) -> &'static str {
     match ty.tp {
         MysqlType::Year => "YEAR",
@@ -132,7 +133,8 @@ fn converted(scope: &Scope<'_>, value: &Json) -> Option<Datum> {
     }
 }
 
-/// Dates and times, and texts that are one. A text must say what the type wants: a date alone is no DATETIME, a number no TIME.
+/// Converts a temporal JSON value or a string to a temporal type. A string must match the target: a date
+/// alone is not a DATETIME, and a number is not a TIME.
 fn temporal(ctx: &EvalContext, value: &Json, to: &FieldType) -> Option<Datum> {
     let (value, from) = match value {
         Json::Date(value) => (Datum::Time(*value), FieldType::date()),
@@ -156,7 +158,7 @@ fn temporal(ctx: &EvalContext, value: &Json, to: &FieldType) -> Option<Datum> {
     match (from.family(), to.family()) {
         (Family::Duration, Family::Time) | (Family::Time, Family::Duration) => None,
         _ => {
-            // More digits are cut, not rounded.
+            // Extra fractional digits are truncated, not rounded.
             let exact = FieldType { decimals: 6, ..to.clone() };
             let value =
                 convert::cast(ctx, &value, &from, if to.tp == MysqlType::Date { to } else { &exact }).ok()?;

@@ -5,7 +5,8 @@
 use super::syntax::{DEPTH_MAX, Refusal, Translation, push_literal};
 use crate::error::Result;
 
-/// A union: what one pair of brackets can say, and what cannot be said within it.
+/// A union of set items: those that fit in one PCRE2 bracket expression, and those that need a separate
+/// alternative.
 #[derive(Default)]
 struct Union {
     plain: String,
@@ -19,7 +20,7 @@ impl Union {
             parts.insert(0, format!("[{}]", self.plain));
         }
         match parts.len() {
-            // Nothing is in it.
+            // The empty set never matches.
             0 => "(?!)".to_string(),
             1 => parts.swap_remove(0),
             _ => format!("(?:{})", parts.join("|")),
@@ -27,7 +28,7 @@ impl Union {
     }
 }
 
-/// How a union is combined with those before it.
+/// The set operation that combines a union with the preceding ones.
 #[derive(Clone, Copy)]
 enum Operator {
     And,
@@ -35,7 +36,7 @@ enum Operator {
 }
 
 impl Translation {
-    /// A bracket expression, behind its `[`.
+    /// Translates a bracket expression whose `[` has been consumed.
     pub(crate) fn set(&mut self, depth: usize) -> Result<String> {
         if depth >= DEPTH_MAX {
             return Err(Refusal::TooBig.into());
@@ -43,7 +44,7 @@ impl Translation {
         let negated = self.takes("^");
         let mut before: Option<(String, Operator)> = None;
         let mut union = Union::default();
-        // The single character before, from which a range may begin.
+        // The preceding single character, which may start a range.
         let mut from: Option<char> = None;
         let mut first = true;
         loop {
@@ -92,7 +93,7 @@ impl Translation {
         self.chars[self.at..].windows(2).any(|two| two == [':', ']'])
     }
 
-    /// The end of a range, behind its `-`; or a plain `-`, where a class follows.
+    /// Translates the end of a range whose `-` has been consumed. If a class follows, the `-` is a literal.
     fn range(&mut self, from: Option<char>, out: &mut String) -> Result<()> {
         let c = self.take().ok_or(Refusal::UnclosedBracket)?;
         let to = match c {
@@ -114,7 +115,7 @@ impl Translation {
         Ok(())
     }
 
-    /// `[:name:]`, behind its `[`.
+    /// Translates `[:name:]` after its `[` has been consumed.
     fn posix_class(&mut self) -> Result<String> {
         let rest: String = self.chars[self.at + 1..].iter().collect();
         let name = rest.split(":]").next().unwrap_or_default();

@@ -42,13 +42,13 @@ pub(super) const ENTRIES: &[Entry] = &[
 ];
 
 const CACHE_ENTRIES_MAX: usize = 64;
-/// What a match may take before it is given up: steps, and KiB of memory.
+/// Limits of a single match: number of steps, and heap size in KiB.
 const LIMITS: &str = "(*LIMIT_MATCH=5000000)(*LIMIT_HEAP=16384)";
 const JIT_STACK_BYTES_MAX: usize = 1 << 20;
-/// PCRE2's errors for a match beyond its limits.
+/// PCRE2 error codes for an exceeded memory limit.
 const NO_MORE_MEMORY: [i32; 3] = [-46, -48, -63];
 
-/// A pattern and what it was compiled for.
+/// Cache key: a pattern and its compilation options.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Key {
     pattern: String,
@@ -57,19 +57,19 @@ struct Key {
 }
 
 thread_local! {
-    /// Compiled patterns, the last used at the end.
+    /// LRU cache of compiled patterns, most recently used last.
     static CACHE: RefCell<Vec<(Key, Arc<Regex>)>> = const { RefCell::new(Vec::new()) };
 }
 
-/// What went wrong during a match.
+/// Maps a PCRE2 match error to a MySQL error.
 fn given_up(error: pcre2::Error) -> Error {
     if NO_MORE_MEMORY.contains(&error.code()) { Refusal::StackOverflow } else { Refusal::Timeout }.into()
 }
 
-/// Why PCRE2 refuses a pattern that was well formed for ICU.
+/// Maps a PCRE2 compilation error, for a pattern that passed the ICU syntax check, to a MySQL error.
 fn refusal(error: &pcre2::Error) -> Error {
     match error.code() {
-        // Lengths of look-behind assertions.
+        // Errors about the length of a lookbehind assertion.
         125 | 136 | 187 => Refusal::UnboundedLookBehind,
         115 => Refusal::BadBackReference,
         120 | 186 | 202 => Refusal::TooBig,
@@ -78,7 +78,7 @@ fn refusal(error: &pcre2::Error) -> Error {
     .into()
 }
 
-/// The pattern compiled with MySQL's match type letters: c i m n u.
+/// Compiles a pattern with MySQL's `match_type` flags: `c`, `i`, `m`, `n` and `u`.
 fn compile(scope: &Scope<'_>, pattern: &str, match_type: &str) -> Result<Arc<Regex>> {
     if pattern.is_empty() {
         return Err(Refusal::IllegalArgument.into());
@@ -130,7 +130,7 @@ fn like(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(Datum::Int(i64::from(regex.is_match(text(&args[0]).as_bytes()).map_err(given_up)?)))
 }
 
-/// Byte offset of a 1-based character position, the end of the text included.
+/// Converts a 1-based character position to a byte offset. The end of the string is a valid position.
 fn offset(subject: &str, position: Option<&Datum>) -> Result<usize> {
     let position = position.map_or(1, int);
     let skip = usize::try_from(position - 1).map_err(|_| out_of_bounds())?;
@@ -147,7 +147,7 @@ fn occurrence(value: Option<&Datum>) -> usize {
     usize::try_from(value.map_or(1, int)).unwrap_or(1).max(1)
 }
 
-/// A match and its groups, as places in the text.
+/// A match and its capture groups, as byte ranges of the subject.
 struct Found<'t> {
     subject: &'t str,
     whole: (usize, usize),
@@ -160,7 +160,7 @@ impl<'t> Found<'t> {
     }
 }
 
-/// Matches from a place on; look-behind sees what is before it.
+/// Iterates over the matches from byte offset `from`. Lookbehind can see the text before that offset.
 fn matches<'t>(regex: &Regex, subject: &'t str, from: usize) -> impl Iterator<Item = Result<Found<'t>>> {
     let mut next = Some(from);
     std::iter::from_fn(move || {
@@ -173,7 +173,7 @@ fn matches<'t>(regex: &Regex, subject: &'t str, from: usize) -> impl Iterator<It
             Ok(found) => {
                 let found = found?;
                 let whole = (found.start(), found.end());
-                // Behind an empty match the next character is passed over.
+                // After an empty match, advance by one character.
                 next = match whole.1 > whole.0 {
                     true => Some(whole.1),
                     false => subject[whole.1..].chars().next().map(|c| whole.1 + c.len_utf8()),
@@ -199,7 +199,7 @@ fn instr(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
             return Err(Error::WrongArguments { function });
         }
     };
-    // Unlike its sisters it takes the place for the beginning of the text.
+    // Unlike the other REGEXP functions, this one treats the start position as the beginning of the string.
     let hit = matches(&regex, &subject[from..], 0).nth(occurrence(args.get(3)) - 1).transpose()?;
     let at = hit.map(|found| from + if after { found.whole.1 } else { found.whole.0 });
     Ok(Datum::Int(at.map_or(0, |at| subject[..at].chars().count() as i64 + 1)))
@@ -220,7 +220,7 @@ fn replace(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     let regex = regex_of(scope, args, 5)?;
     let (subject, with) = (text(&args[0]), text(&args[2]));
     let from = offset(subject, args.get(3))?;
-    // Below 0 it means the first.
+    // A negative occurrence means the first.
     let wanted = args.get(4).map_or(0, |wanted| if int(wanted) < 0 { 1 } else { int(wanted) });
     let mut out = String::with_capacity(subject.len());
     let mut last = 0;
@@ -247,7 +247,8 @@ fn replace(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(super::string::output(scope, out.into_bytes()))
 }
 
-/// Puts the replacement of a match: `$1` and `${name}` are groups, a backslash takes away a character's meaning.
+/// Appends the replacement for a match. `$1` and `${name}` refer to groups, and a backslash escapes the next
+/// character.
 fn expand(with: &str, regex: &Regex, found: &Found<'_>, out: &mut String) -> Result<()> {
     let count = regex.captures_len();
     let bad_name =

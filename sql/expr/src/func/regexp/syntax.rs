@@ -1,24 +1,25 @@
-//! Regular expressions in ICU's syntax, which MySQL's are, written for the library that carries them out: PCRE2.
+//! Translates regular expressions from ICU syntax, which MySQL uses, to PCRE2 syntax.
 //!
-//! What differs between the two is written out: line ends, bracket expressions, escapes, free spacing. Errors are ICU's.
+//! Constructs that differ are rewritten explicitly: line terminators, bracket expressions, escapes and
+//! free-spacing mode. Errors match ICU's.
 
 use crate::error::{Error, Result};
 
-/// The pattern's flags.
+/// Match options of a pattern.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct Options {
-    /// `^` and `$` match at every line.
+    /// `^` and `$` match at line boundaries.
     pub lines: bool,
-    /// `.` matches line ends.
+    /// `.` matches line terminators.
     pub dot_all: bool,
     /// Only `\n` ends a line.
     pub unix_lines: bool,
 }
 
-/// Groups and sets may nest so deep.
+/// Maximum nesting depth of groups and sets.
 pub(crate) const DEPTH_MAX: usize = 250;
 
-/// Why a pattern is refused.
+/// A regular expression error, corresponding to MySQL errors 3685 to 3700.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Refusal {
     IllegalArgument,
@@ -70,7 +71,7 @@ impl From<Refusal> for Error {
     }
 }
 
-/// Flags that a pattern may change on its way.
+/// Flags that inline modifiers can change within a pattern.
 #[derive(Debug, Clone, Copy)]
 struct Flags {
     lines: bool,
@@ -80,7 +81,7 @@ struct Flags {
 }
 
 struct Group {
-    /// What holds behind it again.
+    /// Flags to restore when the group closes.
     flags: Flags,
     can_repeat: bool,
     look_behind: bool,
@@ -92,13 +93,17 @@ pub(crate) struct Translation {
     pub(crate) out: String,
     flags: Flags,
     groups: Vec<Group>,
-    /// Capturing groups of the whole pattern.
+    /// Number of capturing groups in the whole pattern.
     captures: usize,
-    /// A quantifier may come now.
+    /// True if a quantifier is allowed next.
     can_repeat: bool,
 }
 
-/// The pattern in the other syntax.
+/// Translates an ICU pattern to PCRE2 syntax.
+///
+/// # Errors
+///
+/// Returns `Error::Regexp` with MySQL's error number if the pattern is invalid or unsupported.
 pub fn translate(pattern: &str, options: Options) -> Result<String> {
     let chars: Vec<char> = pattern.chars().collect();
     let Options { lines, dot_all, unix_lines } = options;
@@ -121,7 +126,7 @@ pub fn translate(pattern: &str, options: Options) -> Result<String> {
     }
 }
 
-/// Capturing groups: `(` and `(?<name>`, outside of sets and escapes.
+/// Counts the capturing groups, `(` and `(?<name>`, outside of sets and escapes.
 fn count_captures(chars: &[char]) -> usize {
     let (mut count, mut at, mut set) = (0, 0, 0usize);
     while at < chars.len() {
@@ -214,12 +219,12 @@ impl Translation {
         Ok(())
     }
 
-    /// The end, or the line end before it.
+    /// Emits an assertion for the end of the input or a final line terminator.
     fn end_of_text(&mut self) {
         self.assertion(r"(?=\R?\z)");
     }
 
-    /// Behind a quantifier: lazy, possessive, or neither.
+    /// Handles the optional lazy or possessive suffix of a quantifier.
     fn repeated(&mut self, unbounded: bool) -> Result<()> {
         if unbounded && self.groups.iter().any(|group| group.look_behind) {
             return Err(Refusal::UnboundedLookBehind.into());
@@ -317,7 +322,7 @@ impl Translation {
         }
     }
 
-    /// `(?i)`, for the rest of the group, or `(?i:…)`.
+    /// Translates `(?i)`, which applies to the rest of the group, or `(?i:…)`.
     fn inline_flags(&mut self, first: char) -> Result<()> {
         let (mut flags, mut on, mut next) = (self.flags, true, Some(first));
         let mut insensitive = None;
@@ -393,7 +398,8 @@ impl Translation {
         Ok(())
     }
 
-    /// An escape that stands for a set of characters, within brackets and without.
+    /// Translates a character class escape such as `\d`, inside or outside brackets. Returns `None` for other
+    /// escapes.
     pub(crate) fn class_escape(&mut self, c: char) -> Result<Option<String>> {
         match c {
             'd' | 'D' | 'w' | 'W' | 's' | 'S' | 'h' | 'H' | 'v' | 'V' => Ok(Some(format!("\\{c}"))),
@@ -412,7 +418,7 @@ impl Translation {
         }
     }
 
-    /// The one character that an escape stands for.
+    /// Returns the character denoted by an escape.
     pub(crate) fn escaped_char(&mut self, c: char) -> Result<char> {
         let code = match c {
             'a' => 7,

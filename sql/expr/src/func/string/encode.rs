@@ -1,4 +1,4 @@
-//! Numbers and bytes written in other ways: HEX, CONV, CHAR, FORMAT, BASE64, QUOTE, SOUNDEX.
+//! Encoding and formatting functions: HEX, CONV, CHAR, FORMAT, TO_BASE64, QUOTE, SOUNDEX and related ones.
 
 use std::borrow::Cow;
 
@@ -74,7 +74,7 @@ fn in_base(mut value: u64, base: u64) -> String {
 fn resolve_conv(ctx: &EvalContext, entry: &'static Entry, args: Vec<Expr>) -> Result<Expr> {
     let mut args = args.into_iter();
     let number = args.next().unwrap_or_else(Expr::null);
-    // A hexadecimal literal is a number here.
+    // A hexadecimal literal is treated as a number.
     let is_bits = number.field_type().is_binary_string() && number.field_type().unsigned;
     let number = registry::to_string(ctx, if is_bits { registry::to_int(number) } else { number }, None);
     let mut all = vec![number];
@@ -122,7 +122,7 @@ fn ascii(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(Datum::Int(encoded(scope, args).first().map_or(0, |b| i64::from(*b))))
 }
 
-/// The first argument's bytes in its own character set.
+/// Returns the first argument encoded in its own character set.
 fn encoded<'a>(scope: &Scope<'_>, args: &'a [Datum]) -> Cow<'a, [u8]> {
     match &args[0] {
         Datum::String(text) => scope.arg_type(0).collation.charset().encode(text),
@@ -165,7 +165,8 @@ fn resolve_format(ctx: &EvalContext, entry: &'static Entry, args: Vec<Expr>) -> 
     ))
 }
 
-/// So many digits behind the point, of which only those count that tell the number from its neighbours.
+/// Formats a double with `digits` decimal places, padding with zeros beyond its shortest round-trip
+/// representation.
 fn shortest_fixed(value: f64, digits: u8) -> String {
     let rounded = crate::types::number::format_fixed(value, digits);
     match rounded.parse::<f64>() {
@@ -263,7 +264,7 @@ fn soundex_code(c: char) -> Option<char> {
     })
 }
 
-/// MySQL's SOUNDEX: vowels are dropped before repeats are, and the code is not cut to 4 characters.
+/// MySQL's SOUNDEX: vowels are dropped before duplicates, and the code is not truncated to 4 characters.
 fn soundex(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     let mut letters = text(&args[0]).chars().filter(|c| c.is_alphabetic()).map(|c| c.to_ascii_uppercase());
     let Some(first) = letters.next() else { return Ok(output(scope, Vec::new())) };

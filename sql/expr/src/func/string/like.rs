@@ -11,13 +11,13 @@ use crate::func::compare::Bytes;
 use crate::func::registry::{Arg, Entry, ret};
 use crate::types::{Collation, Datum};
 
-/// This family's functions.
+/// Registry entries for LIKE.
 pub static ENTRIES: &[Entry] =
     &[Entry::fixed(Function::strict("like", like).vectorized(vector), 2, 3, &[Arg::Str], ret::boolean)];
 
-/// From so many rows on it pays to look for a word of the pattern first,
+/// Minimum batch size for which prefiltering by a required substring pays off.
 const WORD_ROWS_MIN: usize = 256;
-/// which is among its first tokens.
+/// Number of leading pattern tokens searched for the required substring.
 const WORD_TOKENS_MAX: usize = 32;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,11 +32,12 @@ enum Token {
 pub struct Pattern {
     tokens: Vec<Token>,
     collation: Collation,
-    /// The pattern is `%text%`, `text%`, `%text` or `text`, of letters that only equal themselves.
+    /// Fast path for `%text%`, `text%`, `%text` and `text` in a binary collation: (leading `%`, text,
+    /// trailing `%`).
     literal: Option<(bool, Vec<u8>, bool)>,
 }
 
-/// Characters of a text; a binary string's characters are its bytes.
+/// Splits a string into characters. Each byte of a binary string is one character.
 fn characters(text: &[u8], collation: Collation) -> Vec<char> {
     if collation == Collation::Binary {
         return text.iter().map(|b| char::from(*b)).collect();
@@ -86,7 +87,7 @@ impl Pattern {
         Some((open_start, text, open_end))
     }
 
-    /// What the sort keys of all matches begin with, of which only so many characters may be in the key.
+    /// Returns the sort key prefix shared by all matching strings, using at most `chars_max` characters.
     #[must_use]
     pub fn sort_key_prefix(&self, chars_max: usize) -> Vec<u8> {
         let chars = self.tokens.iter().map_while(|t| if let Token::Char(c) = t { Some(*c) } else { None });
@@ -98,7 +99,7 @@ impl Pattern {
         self.collation.sort_key_prefix(&text)
     }
 
-    /// Does the text match?
+    /// Returns true if `text` matches the pattern.
     #[must_use]
     pub fn matches(&self, text: &[u8]) -> bool {
         if let Some((open_start, literal, open_end)) = &self.literal {
@@ -110,14 +111,15 @@ impl Pattern {
             };
         }
         if text.is_ascii() && self.collation != Collation::Binary {
-            // Indexing bytes saves decoding.
+            // ASCII text can be indexed without decoding.
             return self.run(text.len(), |at| char::from(text[at]));
         }
         let chars = characters(text, self.collation);
         self.run(chars.len(), |at| chars[at])
     }
 
-    /// The longest run of letters and digits that has to be searched for, in lower case: ASCII texts without it do not match.
+    /// Returns the longest alphanumeric run of the pattern, in lower case. An ASCII string that does not
+    /// contain it cannot match.
     fn needed_word(&self) -> Vec<u8> {
         if self.literal.is_some() || self.tokens.first() != Some(&Token::Many) {
             return Vec::new();
@@ -132,7 +134,7 @@ impl Pattern {
         letters.split(|letter| *letter == 0).max_by_key(|word| word.len()).unwrap_or_default().to_vec()
     }
 
-    /// Backtracks to the last `%` only, which is enough.
+    /// Matches the pattern. Backtracking to the most recent `%` is sufficient.
     fn run(&self, len: usize, char_at: impl Fn(usize) -> char) -> bool {
         let (mut at, mut token) = (0, 0);
         let mut retry: Option<(usize, usize)> = None;

@@ -1,4 +1,5 @@
-//! String functions: concatenation, parts, search, padding. Binary strings are counted in bytes, all others in characters.
+//! String functions: concatenation, substrings, search and padding. Lengths and positions are in bytes for
+//! binary strings and in characters otherwise.
 
 pub mod encode;
 pub mod like;
@@ -65,7 +66,7 @@ pub(super) const ENTRIES: &[Entry] = &[
     ),
 ];
 
-/// Converts arguments to strings of one collation.
+/// Converts the arguments to strings with a common collation.
 pub(super) fn agree(ctx: &EvalContext, args: Vec<Expr>, operation: &str) -> Result<(Vec<Expr>, Collation)> {
     let all: Vec<&Expr> = args.iter().collect();
     let collation = super::coercion::aggregate(ctx, &all, operation)?.collation;
@@ -73,12 +74,12 @@ pub(super) fn agree(ctx: &EvalContext, args: Vec<Expr>, operation: &str) -> Resu
     Ok((args, collation))
 }
 
-/// The bytes of an argument that was converted to a string.
+/// Returns the bytes of a string argument.
 pub(super) fn bytes(value: &Datum) -> &[u8] {
     value.as_bytes().unwrap_or_default()
 }
 
-/// The text of an argument; a binary string that is not UTF-8 has none.
+/// Returns a string argument as text. A binary string that is not valid UTF-8 yields an empty string.
 pub(super) fn text(value: &Datum) -> &str {
     value.as_str().unwrap_or_default()
 }
@@ -91,7 +92,7 @@ pub(super) fn int(value: &Datum) -> i64 {
     }
 }
 
-/// A result of the call's type.
+/// Wraps result bytes in a datum of the call's result type.
 pub(super) fn output(scope: &Scope<'_>, value: Vec<u8>) -> Datum {
     if scope.ret().is_binary_string() {
         return Datum::Bytes(value);
@@ -102,7 +103,8 @@ pub(super) fn output(scope: &Scope<'_>, value: Vec<u8>) -> Datum {
     }
 }
 
-/// The result, or NULL with a warning when it is over max_allowed_packet. `make` runs only if it is not.
+/// Builds a result of `len` bytes with `make`, or returns NULL with a warning if it would exceed
+/// `max_allowed_packet`.
 pub(super) fn limited(
     scope: &Scope<'_>,
     function: &'static str,
@@ -126,7 +128,7 @@ fn count(value: &Datum) -> usize {
     }
 }
 
-/// `len` characters from position `from` (0-based).
+/// Returns `len` characters starting at the 0-based position `from`.
 fn part(value: &Datum, from: usize, len: usize) -> &[u8] {
     match value {
         Datum::String(s) if !s.is_ascii() => {
@@ -184,7 +186,8 @@ fn char_length(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(Datum::Int(count(&args[0]) as i64))
 }
 
-/// Case changes keep one character for one, as MySQL does: 'ß' stays.
+/// Maps case one character at a time. As in MySQL, a character with a multi-character mapping such as 'ß' is
+/// unchanged.
 fn change_case(value: &Datum, change: fn(char) -> Option<char>) -> Datum {
     match value {
         Datum::String(s) => Datum::String(s.chars().map(|c| change(c).unwrap_or(c)).collect()),
@@ -294,7 +297,7 @@ fn trim(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(output(scope, trimmed.to_vec()))
 }
 
-/// The mode stays out of the collation that the strings agree on.
+/// Resolves TRIM. The mode argument does not take part in collation aggregation.
 fn resolve_trim(ctx: &EvalContext, entry: &'static Entry, mut args: Vec<Expr>) -> Result<Expr> {
     let mode = (args.len() == 3).then(|| args.pop()).flatten();
     let (mut args, collation) = agree(ctx, args, "trim")?;
@@ -303,7 +306,7 @@ fn resolve_trim(ctx: &EvalContext, entry: &'static Entry, mut args: Vec<Expr>) -
     Ok(entry.call(args, FieldType::varchar(flen, collation), collation))
 }
 
-/// Characters that fill `missing` places, repeating `with`.
+/// Returns `missing` characters of padding, made by repeating `pad_str`.
 fn filling(with: &Datum, missing: usize) -> Vec<u8> {
     let period = count(with);
     let mut fill = bytes(with).repeat(missing / period);
@@ -323,7 +326,7 @@ fn pad(scope: &Scope<'_>, args: &[Datum], function: &'static str, before: bool) 
     if count(&args[2]) == 0 {
         return Ok(output(scope, bytes(&args[0]).to_vec()));
     }
-    // As many bytes as the characters may have.
+    // Upper bound of the result size in bytes.
     let bytes_max = match scope.ret().is_binary_string() {
         true => wanted,
         false => wanted.saturating_mul(scope.collation().charset().char_bytes_max() as usize),
@@ -376,7 +379,8 @@ fn insert(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     joined(scope, "insert", &pieces, b"")
 }
 
-/// Position (1-based, in characters) of `needle` at or after `from` (0-based); 0 when it is not there.
+/// Returns the 1-based character position of `needle` at or after the 0-based position `from`, or 0 if it is
+/// not found.
 fn position(collation: Collation, needle: &Datum, haystack: &Datum, from: usize) -> i64 {
     let total = count(haystack);
     if from > total {

@@ -11,11 +11,11 @@ use crate::types::{Collation, Datum, FieldType, MysqlType, Time};
 pub(crate) const ENTRIES: &[Entry] =
     &[Entry::custom(Function::strict("weight_string", weight_string), 1, 4, resolve)];
 
-/// Weights are followed by those of spaces, or by zeros, up to the length that was asked for.
+/// Flag: pad the result to the requested length with the weight of a space, or with zeros.
 const PAD_TO_LENGTH: i64 = 0x80;
 
-/// The second argument is the number of characters that `AS CHAR(n)` asks for. With four they are bytes of the answer, characters and
-/// flags.
+/// Resolves WEIGHT_STRING. With two arguments, the second is the `n` of `AS CHAR(n)`. With four, the last
+/// three are the result length in bytes, the number of characters and the flags.
 fn resolve(ctx: &EvalContext, entry: &'static Entry, mut args: Vec<Expr>) -> Result<Expr> {
     let text = args.remove(0);
     let text = match text.field_type().family() {
@@ -30,7 +30,7 @@ fn resolve(ctx: &EvalContext, entry: &'static Entry, mut args: Vec<Expr>) -> Res
     Ok(entry.call(args, FieldType::varchar(LENGTH_UNSPECIFIED, Collation::Binary), collation))
 }
 
-/// What stands for 00:00:00 where a TIME is packed.
+/// Packed representation of the TIME 00:00:00.
 const DURATION_OFFSET: i64 = 0x8000_0000_0000;
 
 fn packed_date(time: Time) -> i64 {
@@ -43,7 +43,7 @@ fn weight_string(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     let text = match &args[0] {
         Datum::String(text) => text.as_str(),
         Datum::Bytes(bytes) => return Ok(Datum::Bytes(bytes.clone())),
-        // Integers sort as bytes once their sign is turned round; other numbers have no weights.
+        // Integers sort bytewise once the sign bit is flipped. Other numeric types have no weight string.
         Datum::Int(value) => return Ok(Datum::Bytes((value ^ i64::MIN).to_be_bytes().to_vec())),
         Datum::UInt(value) => return Ok(Datum::Bytes((value ^ 1 << 63).to_be_bytes().to_vec())),
         Datum::Time(time) => {

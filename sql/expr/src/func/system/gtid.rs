@@ -1,5 +1,8 @@
-//! Sets of global transaction identifiers, `source:[tag:]first-last…`, as texts: GTID_SUBSET and GTID_SUBTRACT. No transaction here has one, and
-//! no server follows another: what waits for them waits until its time is over, or has nothing to wait for.
+//! GTID set functions (GTID_SUBSET, GTID_SUBTRACT) on strings of the form `source:[tag:]first-last…`, and the
+//! replication wait functions.
+//!
+//! Rutile assigns no GTIDs and has no replication source, so the wait functions either time out or return
+//! immediately.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,14 +27,14 @@ pub(crate) const ENTRIES: &[Entry] = &[
 ];
 
 const SOURCE_ARGS: &[Arg] = &[Arg::Str, Arg::Int, Arg::Real, Arg::Str];
-/// The last number that a transaction can have.
+/// Maximum transaction number.
 const NUMBER_MAX: i64 = i64::MAX - 1;
 const TAG_BYTES_MAX: usize = 32;
-/// How much of a text an error shows before and behind the wrong place.
+/// Number of characters that an error message shows before and after the error position.
 const SHOWN_BEFORE: usize = 11;
 const SHOWN_AFTER: usize = 25;
 
-/// Intervals by source and tag, ascending and apart from each other; ends are included.
+/// Sorted, disjoint, inclusive intervals by source UUID and tag.
 type Set = BTreeMap<(String, String), Vec<(i64, i64)>>;
 
 struct Parser<'a> {
@@ -124,7 +127,7 @@ impl<'a> Parser<'a> {
         Some(tag)
     }
 
-    /// What follows a source.
+    /// Parses the tags and intervals that follow a source UUID.
     fn intervals(&mut self, source: &str, set: &mut Set) -> Result<()> {
         let mut tag = String::new();
         while self.eat(':') {
@@ -190,7 +193,7 @@ fn parse(text: &str) -> Result<Set> {
     Ok(set)
 }
 
-/// What is in `set` and not in `other`.
+/// Returns the set difference `set - other`.
 fn without(mut set: Set, other: &Set) -> Set {
     for (key, intervals) in &mut set {
         for (first, last) in other.get(key).into_iter().flatten().copied() {
@@ -254,7 +257,7 @@ fn wait_for_set(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(Datum::Int(i64::from(!set.is_empty())))
 }
 
-/// There is no source.
+/// Returns NULL, because there is no replication source.
 fn wait_for_source(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     if matches!(args.get(2), Some(Datum::Double(seconds)) if *seconds < 0.0) {
         let function = format!("{}.", scope.call.func.name.to_ascii_uppercase());

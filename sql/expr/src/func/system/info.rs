@@ -1,4 +1,5 @@
-//! What the session and the statement know: user, database, versions, ids; user variables; SLEEP and BENCHMARK.
+//! Information functions (USER, DATABASE, VERSION, LAST_INSERT_ID and others), user variables, SLEEP and
+//! BENCHMARK.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -95,14 +96,14 @@ fn connection_id(scope: &Scope<'_>, _: &[Datum]) -> Result<Datum> {
     Ok(Datum::UInt(scope.ctx.connection.connection_id))
 }
 
-/// Longest value of an attribute that a column announces.
+/// Column length reported for a query attribute value.
 const ATTRIBUTE_CHARS: u32 = 1024;
 
 fn query_attribute_type(_: &Typing<'_>) -> FieldType {
     FieldType::varchar(ATTRIBUTE_CHARS, Collation::DEFAULT)
 }
 
-/// What the client has sent under this name along with the statement.
+/// Returns the value of the named query attribute.
 fn query_attribute(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     let name = text(&args[0]).to_lowercase();
     let found = scope.ctx.query_attributes.iter().find(|(own, _)| own.to_lowercase() == name);
@@ -137,7 +138,7 @@ fn variable_name(ctx: &EvalContext, arg: &Expr) -> Result<String> {
     Ok(text(&arg.eval_scalar(ctx)?).to_string())
 }
 
-/// A variable has the type of what was last assigned; one that was never set is NULL.
+/// Resolves a user variable read to the type of the last assigned value. An unset variable is NULL.
 fn resolve_getvar(ctx: &EvalContext, entry: &'static Entry, args: Vec<Expr>) -> Result<Expr> {
     let name = variable_name(ctx, &args[0])?;
     let field_type = match ctx.user_vars.get(&name) {
@@ -148,7 +149,8 @@ fn resolve_getvar(ctx: &EvalContext, entry: &'static Entry, args: Vec<Expr>) -> 
     Ok(entry.call(args, field_type, collation))
 }
 
-/// Where the statement assigns variables: the value as of the row. The second argument's type is the variable's, if given.
+/// Resolves a per-row read of a user variable, for statements that also assign variables. The optional second
+/// argument determines the type.
 fn resolve_getvar_now(ctx: &EvalContext, entry: &'static Entry, args: Vec<Expr>) -> Result<Expr> {
     let name = variable_name(ctx, &args[0])?;
     let field_type = match (args.get(1), ctx.user_vars.get(&name)) {
@@ -156,7 +158,7 @@ fn resolve_getvar_now(ctx: &EvalContext, entry: &'static Entry, args: Vec<Expr>)
         (None, Some((_, field_type))) => field_type.with_not_null(false),
         (None, None) => FieldType::varchar(LENGTH_UNSPECIFIED, Collation::DEFAULT),
     };
-    // The next row's text may be longer.
+    // A later row may assign a longer string.
     let field_type = match field_type.is_string() {
         true => FieldType::varchar(LENGTH_UNSPECIFIED, field_type.collation),
         false => field_type,
@@ -165,7 +167,7 @@ fn resolve_getvar_now(ctx: &EvalContext, entry: &'static Entry, args: Vec<Expr>)
     Ok(entry.call(args, field_type, collation))
 }
 
-/// The value as of now, in the type that was planned with.
+/// Returns the variable's current value, converted to the planned type.
 fn getvar(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     match scope.ctx.user_vars.get(text(&args[0])) {
         None => Ok(Datum::Null),
@@ -187,7 +189,7 @@ fn setvar(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
 
 const SLEEP_STEP: Duration = Duration::from_millis(10);
 
-/// The result is 1 when KILL ended it.
+/// SLEEP: returns 1 if interrupted by KILL, and 0 otherwise.
 fn sleep(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     let seconds = match &args[0] {
         Datum::Double(v) if *v >= 0.0 => *v,
@@ -198,7 +200,7 @@ fn sleep(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(Datum::Int(i64::from(!slept)))
 }
 
-/// Lets time pass, in short steps; false if the statement was killed meanwhile.
+/// Sleeps in short steps. Returns false if the statement was killed.
 pub(crate) fn pause(scope: &Scope<'_>, mut left: Duration) -> bool {
     while !left.is_zero() {
         if scope.ctx.killed.load(Ordering::Relaxed) {

@@ -1,4 +1,5 @@
-//! GET_LOCK() and its kin. The session keeps the locks ([`NamedLocks`]); here are their names and answers.
+//! User-level lock functions: GET_LOCK(), RELEASE_LOCK() and related ones. This module validates names and
+//! maps results; the session holds the locks (see `NamedLocks`).
 
 use std::time::Duration;
 
@@ -28,7 +29,7 @@ fn locks<'a>(scope: &Scope<'a>) -> Result<&'a dyn NamedLocks> {
     scope.ctx.named_locks.as_deref().ok_or_else(unknown)
 }
 
-/// Names are compared without regard to case.
+/// Validates a lock name and converts it to lower case, because names are case-insensitive.
 fn name(arg: &Datum) -> Result<String> {
     if arg.is_null() {
         return Err(Error::WrongLockName { name: "NULL".to_owned() });
@@ -41,7 +42,7 @@ fn name(arg: &Datum) -> Result<String> {
     }
 }
 
-/// 1 once it is the session's, 0 after the time-out, NULL when the statement was killed.
+/// GET_LOCK: returns 1 if the lock was acquired, 0 on timeout and NULL if the statement was killed.
 fn get(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     let name = name(&args[0])?;
     let seconds = if args[1].is_null() { 0 } else { int(&args[1]) };

@@ -1,4 +1,5 @@
-//! What only the server around a session can answer ([`Server`]), and names that MySQL keeps for its own queries.
+//! Functions that need server facilities (see `ServerContext`), and the names that MySQL reserves for its
+//! data dictionary views.
 
 use crate::context::{EvalContext, Server};
 use crate::error::{Error, Result};
@@ -67,7 +68,7 @@ fn refuse(_: &EvalContext, entry: &'static Entry, _: Vec<Expr>) -> Result<Expr> 
 }
 
 fn server<'a>(scope: &Scope<'a>) -> Result<&'a dyn Server> {
-    let unknown = || Error::Internal(format!("{} has no server to ask", scope.call.func.name));
+    let unknown = || Error::Internal(format!("{} requires a server context", scope.call.func.name));
     scope.ctx.server.as_deref().ok_or_else(unknown)
 }
 
@@ -75,7 +76,7 @@ fn load_file(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(server(scope)?.file(text(&args[0]), scope.ctx.max_allowed_packet).into())
 }
 
-/// Threads are numbered as the connections that they serve.
+/// PS_THREAD_ID: thread ids are equal to connection ids.
 fn thread_id(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     let connection = u64::try_from(int(&args[0])).ok();
     let server = server(scope)?;
@@ -98,12 +99,12 @@ fn roles_graph(scope: &Scope<'_>, _: &[Datum]) -> Result<Datum> {
     Ok(Datum::String(server(scope)?.roles_graph()))
 }
 
-/// The version of ICU whose syntax of regular expressions is understood.
+/// Returns the ICU version whose regular expression syntax is supported.
 fn icu_version(_: &Scope<'_>, _: &[Datum]) -> Result<Datum> {
     Ok(Datum::from("78.3"))
 }
 
-/// As without the component that judges passwords.
+/// Returns 0, as MySQL does without the `validate_password` component.
 fn password_strength(_: &Scope<'_>, _: &[Datum]) -> Result<Datum> {
     Ok(Datum::Int(0))
 }

@@ -1,4 +1,4 @@
-//! FORMAT_BYTES and FORMAT_PICO_TIME: quantities as people read them.
+//! FORMAT_BYTES and FORMAT_PICO_TIME: human-readable sizes and durations.
 
 use crate::error::Result;
 use crate::expr::{Function, Scope};
@@ -25,7 +25,8 @@ fn ret_quantity(t: &Typing<'_>) -> FieldType {
     FieldType::varchar(11, t.ctx.connection_collation)
 }
 
-/// In the largest unit of which it has one; less than the smallest is whole and right-aligned.
+/// Formats a value in the largest unit that does not exceed it. Smaller values are printed as right-aligned
+/// integers.
 fn shown(value: &Datum, units: &[(f64, &str)], smallest: &str, width: usize) -> Datum {
     let Datum::Double(value) = value else { return Datum::Null };
     Datum::String(match units.iter().find(|(unit, _)| value.abs() >= *unit) {

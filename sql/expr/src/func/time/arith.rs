@@ -1,4 +1,4 @@
-//! Adding to, and differences of, dates and times; between zones, Unix time and calendar time.
+//! Date and time arithmetic, time zone conversion and Unix timestamps.
 
 use super::unit::{Interval, Unit};
 use super::{as_duration, as_time, unit_of};
@@ -17,7 +17,7 @@ use crate::types::{Collation, Datum, Decimal, Duration, FieldType, MysqlType, Ti
 
 use Arg::{Int, Number, Str};
 
-/// This family's functions.
+/// Registry entries for these functions.
 pub static ENTRIES: &[Entry] = &[
     Entry::custom(Function::strict("date_add", date_add), 2, 3, resolve_date_add),
     Entry::custom(Function::strict("date_sub", date_add), 2, 3, resolve_date_add),
@@ -56,7 +56,7 @@ pub static ENTRIES: &[Entry] = &[
 ];
 
 fn unreachable(scope: &Scope<'_>, _: &[Datum]) -> Result<Datum> {
-    Err(Error::Internal(format!("{} is resolved into other calls", scope.call.func.name)))
+    Err(Error::Internal(format!("{} should have been rewritten during resolution", scope.call.func.name)))
 }
 
 fn resolve_date_add(ctx: &EvalContext, entry: &'static Entry, mut args: Vec<Expr>) -> Result<Expr> {
@@ -141,7 +141,8 @@ fn date_add(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     }
 }
 
-/// A text stays a text: a date when neither it nor the unit has a time of day.
+/// Adds an interval to a string. The result is a string, formatted as a date if neither the input nor the
+/// unit has a time part.
 fn add_to_text(scope: &Scope<'_>, base: &Datum, interval: Interval) -> Result<Datum> {
     let text = base.as_str().unwrap_or_default();
     let number = || text.parse::<i64>().ok().and_then(|n| datetime_of_number(n, DateRules::fuzzy()));
@@ -176,7 +177,7 @@ fn resolve_timestampdiff(ctx: &EvalContext, entry: &'static Entry, args: Vec<Exp
     Ok(entry.call(args, FieldType::bigint(), Collation::Binary))
 }
 
-/// Whole months from `a` to `b`.
+/// Returns the number of complete months from `a` to `b`.
 fn months_between(a: Time, b: Time) -> i64 {
     let (early, late, sign) = if a <= b { (a, b, 1) } else { (b, a, -1) };
     let index = |t: Time| i64::from(t.year()) * 12 + i64::from(t.month());
@@ -207,7 +208,8 @@ fn datediff(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(Datum::Int(a.day_number() - b.day_number()))
 }
 
-/// Does a text hold a full datetime rather than a TIME? Then the first sign in it is no colon.
+/// Returns true if the string is a full datetime rather than a TIME. In a datetime, the first separator is
+/// not a colon.
 fn is_datetime_text(text: &str) -> bool {
     let text = text.trim();
     let is_date = match text.bytes().position(|b| !b.is_ascii_digit()) {
@@ -223,16 +225,17 @@ fn resolve_timediff(ctx: &EvalContext, entry: &'static Entry, args: Vec<Expr>) -
     Ok(entry.call(args, FieldType::time(fsp), Collation::Binary))
 }
 
-/// Texts and numbers stay: only their values tell whether they are a datetime or a time.
+/// Converts a non-temporal, non-numeric argument to a string. Whether a string or number is a datetime or a
+/// time depends on its value.
 fn moment_or_text(ctx: &EvalContext, arg: Expr) -> Expr {
     let ty = arg.field_type();
     if ty.is_temporal() || ty.is_numeric() { arg } else { registry::to_string(ctx, arg, None) }
 }
 
-/// The greatest number that is a TIME.
+/// The largest valid TIME in `HHMMSS` numeric form.
 const TIME_NUMBER_MAX: i64 = 8_385_959;
 
-/// Microseconds of a TIME, or of a datetime since day 0 (true).
+/// Returns an argument in microseconds, and whether it is a datetime (counted from day 0) rather than a TIME.
 fn micros_of(scope: &Scope<'_>, args: &[Datum], at: usize) -> Result<Option<(i64, bool)>> {
     let (value, ty) = (&args[at], scope.arg_type(at));
     Ok(match value {
@@ -291,7 +294,7 @@ fn resolve_addtime(ctx: &EvalContext, entry: &'static Entry, args: Vec<Expr>) ->
     Ok(entry.call(vec![moment_or_text(ctx, base), amount], field_type, Collation::Binary))
 }
 
-/// A date with a zero month or day.
+/// Returns true for a date with a zero month or day.
 fn is_incomplete(value: &Datum) -> bool {
     match value {
         Datum::Time(time) => time.has_zero_in_date(),
@@ -379,7 +382,7 @@ fn seconds_as_micros(scope: &Scope<'_>, value: &Datum) -> i64 {
 
 fn maketime(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     let (hour, minute, micros) = (int(&args[0]), int(&args[1]), seconds_as_micros(scope, &args[2]));
-    // What is rounded up to a minute is one.
+    // Fractional seconds may round up to a full minute.
     let is_minute = micros == 60_000_000 && !matches!(args[2], Datum::Int(_) | Datum::UInt(_));
     if !(0..60).contains(&minute) || !((0..60_000_000).contains(&micros) || is_minute) {
         return Ok(Datum::Null);
@@ -397,7 +400,7 @@ fn time_to_sec(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(Datum::Int(as_duration(&args[0]).0 / 1_000_000))
 }
 
-/// Months since year 0 of YYMM or YYYYMM.
+/// Converts a YYMM or YYYYMM period to months since year 0.
 fn period_months(scope: &Scope<'_>, value: &Datum) -> Result<i64> {
     let period = int(value);
     let (mut year, month) = (period / 100, period % 100);
@@ -441,7 +444,7 @@ fn resolve_unix_timestamp(_: &EvalContext, entry: &'static Entry, args: Vec<Expr
     };
     let is_date = |text: &str| parse_datetime(text, DateRules::fuzzy()).is_some();
     let fsp = match &arg {
-        // Of what is no date all digits are shown.
+        // A string that is not a valid date gets the maximum precision.
         Expr::Literal { value: Datum::String(text), .. } if !is_date(text) => 6,
         arg => registry::fsp_of(arg),
     };
@@ -454,7 +457,7 @@ fn unix_timestamp(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     let micros = match args.first() {
         None => scope.ctx.now_micros,
         Some(Datum::Null) => return Ok(Datum::Null),
-        // What is no date is 0, not NULL.
+        // An invalid date yields 0, not NULL.
         Some(value) => match convert::to_time(scope.ctx, value, scope.arg_type(0), 6, DateRules::fuzzy())? {
             Some(time) if !time.has_zero_in_date() => scope.ctx.time_zone.to_unix_micros(time),
             _ => 0,

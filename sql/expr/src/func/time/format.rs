@@ -13,7 +13,7 @@ use crate::types::time::parse::DateRules;
 use crate::types::time::{Parts, date_of_day_number, day_number};
 use crate::types::{Collation, Datum, Duration, FieldType, Locale, MysqlType, Time};
 
-/// This family's functions.
+/// Registry entries for these functions.
 pub static ENTRIES: &[Entry] = &[
     Entry::custom(Function::strict("date_format", date_format), 2, 3, resolve_date_format),
     Entry::fixed(Function::strict("time_format", time_format), 2, 2, &[Arg::Duration, Arg::Str], ret::text),
@@ -30,7 +30,7 @@ fn ordinal(day: u32) -> &'static str {
     }
 }
 
-/// What a date is formatted from; a TIME has hours beyond 23.
+/// The values to format. For a TIME, `hour` may exceed 23.
 struct Fields {
     date: Time,
     hour: u32,
@@ -53,7 +53,7 @@ impl Fields {
         week_of(self.date, WeekMode { year: force_year, ..WeekMode::of(mode) })
     }
 
-    /// Writes one specifier; `None` when the date has no such part.
+    /// Writes one format specifier. Returns `None` if the date lacks the required part.
     fn write(&self, specifier: char, out: &mut String) -> Option<()> {
         let d = self.date;
         let needs_month = |m: u32| (m > 0).then_some(m as usize - 1);
@@ -166,7 +166,8 @@ fn get_format(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(found.into())
 }
 
-/// The result's type follows from the pattern: DATE, TIME or DATETIME, with a fraction when it has %f.
+/// Infers the result type from the format: DATE, TIME or DATETIME, with fractional seconds if it contains
+/// `%f`.
 fn resolve_str_to_date(ctx: &EvalContext, entry: &'static Entry, args: Vec<Expr>) -> Result<Expr> {
     let pattern = match &args[1] {
         Expr::Literal { value, .. } => value.as_str().map(str::to_string),
@@ -190,7 +191,7 @@ fn resolve_str_to_date(ctx: &EvalContext, entry: &'static Entry, args: Vec<Expr>
     Ok(entry.call(args, field_type, Collation::Binary))
 }
 
-/// A cursor over the text that is read.
+/// A cursor over the STR_TO_DATE input.
 struct Input<'a> {
     rest: &'a str,
 }
@@ -203,7 +204,7 @@ impl Input<'_> {
         Some(value)
     }
 
-    /// Index of the name that the text begins with.
+    /// Consumes the name that the input starts with and returns its index.
     fn name(&mut self, names: &[&str]) -> Option<u32> {
         let begins =
             |name: &&str| self.rest.get(..name.len()).is_some_and(|head| head.eq_ignore_ascii_case(name));
@@ -296,7 +297,7 @@ fn read_or_match(c: char, is_specifier: bool, input: &mut Input<'_>, into: &mut 
     Some(())
 }
 
-/// Reads a text by a pattern; true when text was left over.
+/// Parses `text` by a format. The flag is true if unparsed text remains.
 fn parse(text: &str, pattern: &str) -> Option<(Parts, bool)> {
     let mut input = Input { rest: text };
     let mut c = Collected::default();
@@ -328,7 +329,7 @@ fn parse(text: &str, pattern: &str) -> Option<(Parts, bool)> {
     Some((c.parts, !input.rest.trim_start().is_empty()))
 }
 
-/// Day number of a weekday (0 is Monday) in a week of a year.
+/// Returns the day number of a weekday (0 is Monday) in the given week of a year.
 fn day_of_week(year: u32, week: u32, monday_first: bool, weekday: u32) -> i64 {
     let first = day_number(year, 1, 1);
     let begin = weekday_of(first);

@@ -1,4 +1,4 @@
-//! The current time, and the parts of dates and times.
+//! Current time functions, and functions that extract parts of dates and times.
 
 pub mod arith;
 pub mod format;
@@ -27,7 +27,7 @@ const fn now_like(name: &'static str, scalar: crate::expr::ScalarFn, ret: regist
     Entry::fixed(Function::strict(name, scalar).volatility(Volatility::Stable), 0, 1, &[Int], ret)
 }
 
-/// This family's functions.
+/// Registry entries for these functions.
 pub static ENTRIES: &[Entry] = &[
     now_like("now", now, fsp_datetime),
     now_like("utc_timestamp", utc_timestamp, fsp_datetime),
@@ -88,7 +88,7 @@ pub static ENTRIES: &[Entry] = &[
     Entry::custom(Function::strict("timestamp_literal", time), 1, 1, resolve_timestamp_literal),
 ];
 
-/// NOW(7) and the like ask for more digits than there are.
+/// Rejects a fractional seconds precision above 6, as in NOW(7).
 pub(super) fn check_digits(name: &str, args: &[Expr]) -> Result<()> {
     let tells_time = matches!(name, "now" | "curtime" | "utc_time" | "utc_timestamp" | "sysdate");
     match args {
@@ -99,7 +99,7 @@ pub(super) fn check_digits(name: &str, args: &[Expr]) -> Result<()> {
     }
 }
 
-/// The fsp that a literal argument asks for.
+/// Returns the fractional seconds precision given by a literal argument.
 fn fsp_of(t: &Typing<'_>) -> u8 {
     match t.args.first() {
         Some(Expr::Literal { value, .. }) => int(value).clamp(0, 6) as u8,
@@ -151,7 +151,7 @@ fn utc_date(scope: &Scope<'_>, _: &[Datum]) -> Result<Datum> {
     Ok(utc_now(scope).to_date().into())
 }
 
-/// The time at which it is called, not the statement's.
+/// SYSDATE: returns the time of evaluation rather than the statement's start time.
 fn sysdate(scope: &Scope<'_>, _: &[Datum]) -> Result<Datum> {
     let elapsed = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Ok(moment(scope, &scope.ctx.time_zone, elapsed.as_micros() as i64).into())
@@ -173,7 +173,7 @@ fn part(args: &[Datum], get: fn(Parts) -> u32) -> Result<Datum> {
     Ok(Datum::Int(i64::from(get(as_time(&args[0]).parts()))))
 }
 
-/// One field of a column of dates.
+/// Extracts one field from an array of dates.
 fn bulk(value: &Value, get: fn(Time) -> u32) -> Option<Result<Value>> {
     let Value::Array(array) = value else { return None };
     let times = array.as_any().downcast_ref::<UInt64Array>()?;
@@ -194,19 +194,19 @@ fn clock(args: &[Datum], get: fn(Duration) -> u32) -> Result<Datum> {
     Ok(Datum::Int(i64::from(get(as_duration(&args[0])))))
 }
 
-/// HOUR and its like read a TIME; of a datetime the time of day.
+/// Resolves HOUR and similar functions, which take a TIME or the time of day of a datetime.
 fn resolve_clock(_: &EvalContext, entry: &'static Entry, args: Vec<Expr>) -> Result<Expr> {
     let arg = args.into_iter().next().unwrap_or_else(Expr::null);
     let arg = if arg.field_type().is_temporal() { arg } else { registry::cast(arg, FieldType::time(6)) };
     Ok(entry.call(vec![arg], FieldType::bigint(), Collation::Binary))
 }
 
-/// A date with a zero month or day has no place in the week.
+/// Returns the date argument, or `None` if its month or day is zero.
 fn whole_date(args: &[Datum]) -> Option<Time> {
     Some(as_time(&args[0])).filter(|t| !t.has_zero_in_date())
 }
 
-/// 0 is Monday.
+/// Returns the weekday of a day number, where 0 is Monday.
 pub(super) fn weekday_of(day: i64) -> i64 {
     (day + 5).rem_euclid(7)
 }
@@ -223,18 +223,18 @@ fn dayofyear(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(whole_date(args).map(|t| t.day_number() - day_number(t.year(), 1, 1) + 1).into())
 }
 
-/// What WEEK's mode says.
+/// The flags of the `mode` argument of WEEK().
 #[derive(Debug, Clone, Copy)]
 pub struct WeekMode {
     pub monday_first: bool,
-    /// Weeks count from 1: days before the first week belong to the last year.
+    /// Weeks are numbered from 1, and days before the first week belong to the previous year.
     pub year: bool,
-    /// Week 1 is the first that begins in the year, not the first with four days in it.
+    /// Week 1 is the first week that starts in the year, rather than the first with four days in it.
     pub first_weekday: bool,
 }
 
 impl WeekMode {
-    /// Of a number from 0 to 7.
+    /// Decodes a mode from 0 to 7.
     #[must_use]
     pub fn of(mode: i64) -> WeekMode {
         let monday_first = mode & 1 != 0;
@@ -243,7 +243,7 @@ impl WeekMode {
     }
 }
 
-/// Week number and the year it belongs to.
+/// Returns the week number and the year that the week belongs to.
 #[must_use]
 pub fn week_of(time: Time, mode: WeekMode) -> (u32, u32) {
     let day = time.day_number();
@@ -303,7 +303,7 @@ fn to_seconds(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(whole_date(args).map(|t| t.to_micros() / 1_000_000).into())
 }
 
-/// The last day of the year 9999.
+/// Day number of 9999-12-31.
 const DAY_NUMBER_MAX: i64 = 3_652_424;
 
 fn from_days(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
@@ -313,7 +313,7 @@ fn from_days(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
         scope.ctx.warn(&Error::refused(6527, message));
         return Ok(Datum::Null);
     }
-    // The year 0 counts as one of 365 days.
+    // Year 0 is treated as having 365 days.
     let (year, month, day) = crate::types::time::date_of_day_number(number.max(366));
     let early = (number < 366).then(|| crate::types::time::date_of_day_number(number + 365));
     let (year, month, day) = early.map_or((year, month, day), |(_, month, day)| (0, month, day));
@@ -329,7 +329,8 @@ fn last_day(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(Time::date(time.year(), time.month(), day).into())
 }
 
-/// The session's language becomes a part of the call, so that a store finds the same words.
+/// Appends the session's `lc_time_names` locale to the arguments, so that a pushed-down call uses the same
+/// names.
 pub(super) fn with_locale(ctx: &EvalContext, mut args: Vec<Expr>) -> Vec<Expr> {
     if ctx.time_names.name != Locale::english().name {
         args.push(Expr::string(ctx.time_names.name, Collation::Utf8mb4Bin));
@@ -337,7 +338,7 @@ pub(super) fn with_locale(ctx: &EvalContext, mut args: Vec<Expr>) -> Vec<Expr> {
     args
 }
 
-/// What [`with_locale`] put there.
+/// Returns the locale appended by [`with_locale`], or English by default.
 pub(super) fn locale_of(arg: Option<&Datum>) -> &'static Locale {
     arg.and_then(Datum::as_str).and_then(Locale::find).unwrap_or(Locale::english())
 }
@@ -375,7 +376,7 @@ fn time(_: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(as_duration(&args[0]).into())
 }
 
-/// The unit that a literal argument names.
+/// Returns the time unit named by a literal argument.
 pub(super) fn unit_of(expr: &Expr) -> Result<Unit> {
     let name = if let Expr::Literal { value, .. } = expr { value.as_str() } else { None };
     name.and_then(Unit::parse).ok_or_else(|| Error::WrongArguments { function: "INTERVAL".into() })
@@ -398,12 +399,13 @@ fn resolve_extract(_: &EvalContext, entry: &'static Entry, args: Vec<Expr>) -> R
     Ok(entry.call(vec![unit, arg], FieldType::bigint(), Collation::Binary))
 }
 
-/// DAY_HOUR and the like of a text: a full datetime has a day of the month, a TIME a number of days.
+/// Decides whether the argument of EXTRACT(DAY_HOUR …) and similar units is a datetime, whose day is the day
+/// of the month, or a TIME, whose day is a count of days.
 fn looks_like_datetime(arg: &Expr) -> bool {
     match arg {
         number if number.field_type().is_numeric() => true,
         Expr::Literal { value, .. } => value.as_str().is_some_and(|t| {
-            // `10:11:12` could be read as a date.
+            // `10:11:12` would also parse as a date.
             let is_clock =
                 t.bytes().position(|b| !b.is_ascii_digit()).is_some_and(|at| t.as_bytes()[at] == b':');
             !is_clock && parse_datetime(t, DateRules::fuzzy()).is_some_and(|p| p.has_time || t.len() >= 8)
@@ -447,7 +449,8 @@ fn extract(scope: &Scope<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(Datum::Int(value * sign))
 }
 
-/// The text of DATE'…' and its like; it must be whole and valid (error 1525).
+/// Returns the text of a temporal literal such as DATE'…'. Callers require it to be complete and valid (error
+/// 1525).
 fn literal_text(args: &[Expr]) -> &str {
     match args.first() {
         Some(Expr::Literal { value, .. }) => value.as_str().unwrap_or_default(),
@@ -467,7 +470,7 @@ fn resolve_date_literal(ctx: &EvalContext, _: &'static Entry, args: Vec<Expr>) -
 fn resolve_time_literal(ctx: &EvalContext, _: &'static Entry, args: Vec<Expr>) -> Result<Expr> {
     let text = literal_text(&args);
     let parsed = parse_duration(text).filter(|p| !p.truncated && !p.out_of_range);
-    // A date in front of it must be one.
+    // A leading date part must be valid.
     let has_date = parse_datetime(text, DateRules::fuzzy()).is_some_and(|p| p.has_time) && text.contains('-');
     let parsed = parsed.filter(|_| !has_date || parse_datetime(text, DateRules::of(ctx.sql_mode)).is_some());
     let parsed = parsed.ok_or_else(|| Error::WrongLiteral { kind: "TIME", value: text.to_string() })?;

@@ -1,8 +1,8 @@
-//! Units of time, and intervals: what INTERVAL n unit adds.
+//! Time units and the intervals denoted by `INTERVAL n unit`.
 
 use crate::types::{Time, time::days_in_month};
 
-/// A unit as INTERVAL, EXTRACT and TIMESTAMPDIFF name it.
+/// A time unit of INTERVAL, EXTRACT and TIMESTAMPDIFF.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Unit {
     Microsecond,
@@ -72,31 +72,31 @@ impl Unit {
         NAMES.iter().find(|(n, _)| n.eq_ignore_ascii_case(name)).map(|(_, unit)| *unit)
     }
 
-    /// The fields of a composite unit.
+    /// Returns the field range of a composite unit, or `None` for a simple unit.
     #[must_use]
     pub fn fields(self) -> Option<std::ops::RangeInclusive<usize>> {
         FIELD_RANGES.iter().find(|(unit, _)| *unit == self).map(|(_, range)| range.clone())
     }
 
-    /// Does it touch the time of day?
+    /// Returns true if the unit includes a time-of-day field.
     #[must_use]
     pub fn has_time(self) -> bool {
         !matches!(self, Unit::Day | Unit::Week | Unit::Month | Unit::Quarter | Unit::Year | Unit::YearMonth)
     }
 
-    /// Does it count months?
+    /// Returns true if the unit is measured in months.
     #[must_use]
     pub fn is_months(self) -> bool {
         matches!(self, Unit::Month | Unit::Quarter | Unit::Year | Unit::YearMonth)
     }
 
-    /// Does it reach down to microseconds?
+    /// Returns true if the unit includes microseconds.
     #[must_use]
     pub fn has_micros(self) -> bool {
         self == Unit::Microsecond || self.fields().is_some_and(|f| *f.end() == 6)
     }
 
-    /// Microseconds of one simple unit below a month.
+    /// Returns the length in microseconds of a simple unit shorter than a month.
     #[must_use]
     pub fn micros(self) -> i128 {
         match self {
@@ -110,7 +110,7 @@ impl Unit {
     }
 }
 
-/// A span: months, which have no fixed length, and microseconds.
+/// A time interval, in months (which have no fixed length) and microseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Interval {
     pub months: i64,
@@ -118,7 +118,7 @@ pub struct Interval {
 }
 
 impl Interval {
-    /// `n` of a simple unit.
+    /// Creates an interval of `n` simple units.
     #[must_use]
     pub fn of(n: i64, unit: Unit) -> Interval {
         match unit {
@@ -129,7 +129,8 @@ impl Interval {
         }
     }
 
-    /// A composite unit's text: groups of digits with anything between; when there are too few, the largest fields are missing.
+    /// Parses the value of a composite unit: digit groups with arbitrary separators. If there are too few
+    /// groups, the leftmost fields are omitted.
     #[must_use]
     pub fn parse(text: &str, fields: std::ops::RangeInclusive<usize>) -> Interval {
         let text = text.trim_start();
@@ -160,7 +161,7 @@ impl Interval {
         Interval { months: self.months.saturating_neg(), micros: -self.micros }
     }
 
-    /// Adds to a date; `None` outside the calendar.
+    /// Adds the interval to a date. Returns `None` if the result is out of range.
     #[must_use]
     pub fn add_to(self, time: Time) -> Option<Time> {
         if self.months != 0 {

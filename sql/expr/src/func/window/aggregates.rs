@@ -1,4 +1,5 @@
-//! Aggregates over frames: of numbers by folds of their own, of the rest by the accumulators that GROUP BY uses.
+//! Aggregate functions over window frames. Most use dedicated sliding folds; the others use the GROUP BY
+//! accumulators.
 
 use std::sync::Arc;
 
@@ -26,6 +27,7 @@ use crate::func::registry;
 use crate::types::field_type::Family;
 use crate::types::{Datum, Decimal, FieldType};
 
+/// The implementation of an aggregate used as a window function.
 #[derive(Debug)]
 pub enum Kind {
     Count,
@@ -33,7 +35,7 @@ pub enum Kind {
         average: bool,
         scale: u8,
     },
-    /// Arguments: the values, and what they are compared by.
+    /// MIN or MAX. The arguments are the values and their sort keys.
     Extreme {
         max: bool,
     },
@@ -48,7 +50,7 @@ pub enum Kind {
     },
 }
 
-/// The way to compute an aggregate, what it reads, and its type.
+/// Returns the implementation, the input expressions and the result type of a window aggregate.
 pub fn resolve(aggregate: Aggregate, call: &AggregateCall) -> (Kind, Vec<Expr>, FieldType) {
     let Aggregate { udaf, mut args, field_type, .. } = aggregate;
     let numeric = field_type.is_numeric();
@@ -74,12 +76,16 @@ pub fn resolve(aggregate: Aggregate, call: &AggregateCall) -> (Kind, Vec<Expr>, 
 }
 
 impl Kind {
-    /// Whether it can go on from what the rows before have come to.
+    /// Returns true if evaluation can resume from the state of earlier rows.
     pub fn can_carry(&self) -> bool {
         !matches!(self, Kind::Other { .. })
     }
 
-    /// One answer for each frame.
+    /// Computes one result per frame.
+    ///
+    /// # Errors
+    ///
+    /// Fails on decimal overflow, if the memory quota is exceeded or if the statement is killed.
     pub fn eval(
         &self,
         ctx: &EvalContext,
@@ -154,7 +160,7 @@ impl Kind {
     }
 }
 
-/// Reads exact numbers; what is NULL is not to be asked for.
+/// Returns a reader of exact numeric values. It must not be called for NULL rows.
 fn exact(array: &ArrayRef) -> Box<dyn Fn(usize) -> I256 + '_> {
     let any = array.as_any();
     if let Some(values) = any.downcast_ref::<Decimal128Array>() {
@@ -169,7 +175,7 @@ fn exact(array: &ArrayRef) -> Box<dyn Fn(usize) -> I256 + '_> {
     }
 }
 
-/// Reads the 64 bits of integers.
+/// Returns a reader of the raw 64 bits of integer values.
 fn integers(array: &ArrayRef) -> Box<dyn Fn(usize) -> i64 + '_> {
     let any = array.as_any();
     if let Some(values) = any.downcast_ref::<Int64Array>() {
@@ -177,12 +183,13 @@ fn integers(array: &ArrayRef) -> Box<dyn Fn(usize) -> i64 + '_> {
     } else if let Some(values) = any.downcast_ref::<UInt64Array>() {
         Box::new(|row| values.value(row) as i64)
     } else {
-        // The type of a bare NULL.
+        // The array of an untyped NULL.
         Box::new(|_| 0)
     }
 }
 
-/// The rows' least (or greatest) values, as a choice among the values themselves. That of the rows before stands before them.
+/// Computes MIN or MAX by selecting row indexes. The value carried over from earlier rows is prepended to the
+/// input.
 fn extreme(max: bool, args: &[ArrayRef], spans: &[Span], carried: &mut Carried) -> Result<ArrayRef> {
     let before: Vec<ArrayRef> = carried.take().unwrap_or_default();
     let with_before = |place: usize| match before.get(place) {
@@ -213,10 +220,11 @@ fn extreme(max: bool, args: &[ArrayRef], spans: &[Span], carried: &mut Carried) 
     Ok(take(&values, &UInt32Array::from(places), None)?)
 }
 
-/// How many values, their mean, and the sum of the squares of their distances to it.
+/// Count, mean and sum of squared deviations from the mean.
 type Moments = (f64, f64, f64);
 
-/// Deviation and variance by Welford's recurrence, and for long frames by Chan's way to put two parts together.
+/// Computes variance or standard deviation with Welford's algorithm, and Chan's formula for merging the parts
+/// of long frames.
 fn deviation(
     sample: bool,
     root: bool,
@@ -252,7 +260,7 @@ fn deviation(
     Ok(())
 }
 
-/// By an accumulator that takes rows in. A frame that loses rows starts anew.
+/// Evaluates with a DataFusion accumulator, which is recreated whenever rows leave the frame.
 fn accumulated(
     ctx: &EvalContext,
     udaf: &Arc<AggregateUDF>,

@@ -1,4 +1,4 @@
-//! Which rows belong together, and which of them a function sees from each row.
+//! Window partitions, peer groups and frame boundaries.
 
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -12,26 +12,30 @@ use crate::context::EvalContext;
 use crate::error::{Error, Result};
 use crate::expr::Expr;
 
-/// The rows of whole partitions; the first one may have begun with rows that were answered before.
+/// Partition and peer boundaries of a batch of rows. The first partition may continue from an earlier batch.
 #[derive(Debug)]
 pub struct Rows {
     pub count: usize,
     pub partitions: Vec<Range<usize>>,
-    /// Rows of one partition that are equal in the window's order.
+    /// Peer groups: rows of one partition with equal ORDER BY keys.
     pub peers: Vec<Range<usize>>,
     pub before: Option<Before>,
 }
 
-/// What has been answered of a partition.
+/// The part of a partition that was output in earlier batches.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Before {
     pub rows: usize,
-    /// Sets of peers.
+    /// Number of peer groups.
     pub peers: usize,
 }
 
 impl Rows {
-    /// From the values of the keys, as they are compared.
+    /// Computes the boundaries from the sort keys of PARTITION BY and ORDER BY.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Internal` if Arrow cannot compare the keys.
     pub fn new(count: usize, partition_by: &[ArrayRef], order_by: &[ArrayRef]) -> Result<Rows> {
         let keys: Vec<ArrayRef> = partition_by.iter().chain(order_by).map(with_one_zero).collect();
         let equal = |keys: &[ArrayRef]| -> Result<Vec<Range<usize>>> {
@@ -45,7 +49,7 @@ impl Rows {
         Ok(Rows { count, partitions, peers: equal(&keys)?, before: None })
     }
 
-    /// What is answered of the last partition when all these rows are.
+    /// Returns the progress of the last partition after all these rows have been output.
     #[must_use]
     pub fn answered(&self) -> Before {
         let Some(last) = self.partitions.last() else { return self.before.unwrap_or_default() };
@@ -55,7 +59,7 @@ impl Rows {
     }
 }
 
-/// Zeros of both signs are equal.
+/// Normalizes -0.0 to 0.0 so that they compare equal.
 fn with_one_zero(key: &ArrayRef) -> ArrayRef {
     match key.data_type() {
         DataType::Float64 => {
@@ -69,26 +73,26 @@ fn with_one_zero(key: &ArrayRef) -> ArrayRef {
 /// `ROWS|RANGE BETWEEN start AND end`.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Frame {
-    /// Ends go by equal rows, not by single ones.
+    /// True for RANGE, whose bounds are based on peer groups rather than on single rows.
     pub range: bool,
     pub start: Bound,
     pub end: Bound,
-    /// The window's name, for errors.
+    /// Window name, for error messages.
     pub window: Arc<str>,
 }
 
-/// One end of a frame.
+/// One bound of a frame.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Bound {
-    /// The partition's first row, or its last.
+    /// The first or last row of the partition.
     Unbounded,
     CurrentRow,
-    /// ROWS: so many rows away.
+    /// ROWS: `count` rows preceding or following.
     Rows {
         count: Expr,
         following: bool,
     },
-    /// RANGE: the first or last row whose `key` is not beyond the current row's `limit`.
+    /// RANGE: the first or last row whose `key` does not exceed the current row's `limit`.
     Range {
         key: Expr,
         limit: Expr,
@@ -114,7 +118,7 @@ impl Bound {
     }
 }
 
-/// The rows a function sees from one row: from the first to before the second.
+/// The frame of one row, as the half-open row range `from..to`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Span {
     pub from: u32,
@@ -122,13 +126,13 @@ pub struct Span {
 }
 
 impl Frame {
-    /// What the ends depend on in each row.
+    /// Returns the per-row expressions that the bounds depend on.
     pub(super) fn inputs(&self) -> Vec<&Expr> {
         let by_row = |bound: &&Bound| matches!(bound, Bound::Range { .. });
         [&self.start, &self.end].into_iter().filter(by_row).flat_map(Bound::exprs).collect()
     }
 
-    /// The frame of each row; both ends only ever move forwards within a partition.
+    /// Computes the frame of each row. Within a partition, both bounds only move forward.
     pub(super) fn spans(&self, ctx: &EvalContext, inputs: &[ArrayRef], rows: &Rows) -> Result<Vec<Span>> {
         let (first, last) = match self.start {
             Bound::Range { .. } => inputs.split_at(2),
@@ -139,7 +143,7 @@ impl Frame {
         Ok(starts.into_iter().zip(ends).map(|(from, to)| Span { from, to: to.max(from) }).collect())
     }
 
-    /// Where the frames start, or behind which row they end.
+    /// Computes one bound for each row: the frame start, or the exclusive end if `end` is set.
     fn edges(
         &self,
         bound: &Bound,
@@ -170,7 +174,7 @@ impl Frame {
                 }
             }
             Bound::Range { desc, .. } => {
-                // NULL is equal to NULL: the limit of a row without a value is its own peers.
+                // NULLs compare equal, so the frame of a row with a NULL key ends at its peers.
                 let options = SortOptions { descending: *desc, nulls_first: !desc };
                 let compare = make_comparator(&inputs[0], &inputs[1], options)?;
                 for all in &rows.partitions {

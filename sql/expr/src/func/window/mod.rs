@@ -1,8 +1,8 @@
-//! Window functions over rows that are sorted by partition and order.
+//! Window functions over rows sorted by their PARTITION BY and ORDER BY keys.
 //!
-//! [`resolve`] turns a name and arguments into a [`Function`] with MySQL's result type. It is run over whole partitions at once
-//! ([`Rows`]): what it reads of each row comes as arrays, and so does what it answers. Frames move forwards only, so nothing is
-//! quadratic: see [`slide`].
+//! [`resolve`] turns a name and arguments into a [`WindowFunction`] with MySQL's result type. It is evaluated
+//! over whole partitions at a time (see `WindowRows`), with arrays as input and output. Frames only move
+//! forward, which allows linear-time evaluation (see the `slide` module).
 
 mod aggregates;
 mod frame;
@@ -25,43 +25,43 @@ use crate::types::{FieldType, MysqlType};
 
 pub use frame::{Before, Bound, Frame, Rows};
 
-/// Characters of an INT; what may be as long is a BIGINT.
+/// Display width of INT. Integers at least this wide become BIGINT.
 const INT_LENGTH: u32 = 11;
 
-/// What was written: `name(args) OVER (… frame)`.
+/// An unresolved window function call: `name(args) OVER (… frame)`.
 #[derive(Debug, Clone)]
 pub struct WindowCall {
-    /// In lower case.
+    /// Function name in lower case.
     pub name: String,
     pub args: Vec<Expr>,
     pub frame: Frame,
 }
 
 impl WindowCall {
-    /// Every expression in it.
+    /// Returns the arguments and the frame bound expressions.
     pub fn exprs(&self) -> impl Iterator<Item = &Expr> {
         self.args.iter().chain(self.frame.start.exprs()).chain(self.frame.end.exprs())
     }
 
-    /// The same, to change them.
+    /// Mutable version of [`WindowCall::exprs`].
     pub fn exprs_mut(&mut self) -> impl Iterator<Item = &mut Expr> {
         let Frame { start, end, .. } = &mut self.frame;
         self.args.iter_mut().chain(start.exprs_mut()).chain(end.exprs_mut())
     }
 }
 
-/// A window function ready to run.
+/// A resolved window function.
 #[derive(Debug)]
 pub struct Function {
     kind: Kind,
     frame: Frame,
-    /// What it reads of each row: the arguments, then what the frame's ends depend on.
+    /// Per-row inputs: the arguments, followed by the expressions of the frame bounds.
     pub inputs: Vec<Expr>,
     pub field_type: FieldType,
     carried: Carried,
 }
 
-/// What a function keeps of a partition's rows that it has answered.
+/// State carried over from the rows of a partition that have already been output.
 #[derive(Debug, Default)]
 struct Carried(Option<Box<dyn Any + Send>>);
 
@@ -75,26 +75,31 @@ impl Carried {
     }
 }
 
-/// How far into a partition a function can answer before all of it is there.
+/// The rows that must be buffered before a function can produce the result for a row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Reach {
-    /// Each row as it comes.
+    /// Only the row itself.
     Row,
-    /// Peers, once all of them are there.
+    /// All peers of the row.
     Peers,
+    /// The whole partition.
     Partition,
 }
 
 #[derive(Debug)]
 enum Kind {
     Rank(ranks::Ranking),
-    /// The constant number of groups.
+    /// NTILE with its constant number of buckets.
     Ntile(Expr),
     Value(values::Value),
     Aggregate(aggregates::Kind),
 }
 
-/// Builds a window function.
+/// Resolves a window function call.
+///
+/// # Errors
+///
+/// Fails if the function is unknown or its arguments are invalid.
 pub fn resolve(ctx: &Arc<EvalContext>, call: WindowCall) -> Result<Function> {
     let WindowCall { name, args, frame } = call;
     let (kind, mut inputs, field_type) = match name.as_str() {
@@ -149,7 +154,7 @@ fn resolve_value(ctx: &EvalContext, name: &str, args: Vec<Expr>) -> Result<(Kind
 }
 
 impl Function {
-    /// Which rows must be there for an answer.
+    /// Returns which rows must be buffered before a result can be produced.
     #[must_use]
     pub fn reach(&self) -> Reach {
         match &self.kind {
@@ -164,8 +169,13 @@ impl Function {
         }
     }
 
-    /// The answers for all rows; `inputs` are the values of [`Function::inputs`]. If `rows` go on with a partition, it must be the one
-    /// that the rows of the last call ended with.
+    /// Evaluates the function for all rows. `inputs` are the values of [`WindowFunction::inputs`]. If `rows`
+    /// continues a partition, it must be the last partition of the previous call.
+    ///
+    /// # Errors
+    ///
+    /// Returns `WrongArguments` or `IllegalFrame` for an invalid count or offset. Also fails on overflow, if
+    /// the memory quota is exceeded or if the statement is killed.
     pub fn eval(&mut self, ctx: &EvalContext, inputs: &[ArrayRef], rows: &Rows) -> Result<ArrayRef> {
         if rows.before.is_none() {
             self.carried = Carried::default();
@@ -183,7 +193,7 @@ impl Function {
     }
 }
 
-/// A constant argument that counts from 1.
+/// Evaluates a constant argument that must be a positive integer.
 fn positive(ctx: &EvalContext, number: &Expr, function: &str) -> Result<usize> {
     let value = number.eval_scalar(ctx)?.as_u64().and_then(|value| usize::try_from(value).ok());
     value.filter(|value| *value > 0).ok_or_else(|| Error::WrongArguments { function: function.to_owned() })
@@ -197,7 +207,7 @@ fn share_type() -> FieldType {
     FieldType::double().with_decimals(NOT_FIXED_DECIMALS).with_not_null(true)
 }
 
-/// What passes through a window is shown as a temporary table would hold it: no small integers, no strings of fixed length.
+/// Widens a result type as MySQL's temporary table does: small integers become INT, and CHAR becomes VARCHAR.
 fn shown(mut field_type: FieldType) -> FieldType {
     if field_type.is_integer() && field_type.tp != MysqlType::Bit {
         field_type.tp = if field_type.flen < INT_LENGTH { MysqlType::Long } else { MysqlType::LongLong };

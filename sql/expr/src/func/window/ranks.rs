@@ -1,4 +1,4 @@
-//! Functions of a row's place in its partition; they need no frame.
+//! Ranking functions, which depend on a row's position in its partition and use no frame.
 
 use std::sync::Arc;
 
@@ -7,6 +7,7 @@ use arrow::array::{ArrayRef, Float64Array, UInt64Array};
 use super::frame::{Before, Rows};
 use crate::error::Result;
 
+/// A ranking window function.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Ranking {
     RowNumber,
@@ -28,7 +29,7 @@ impl Ranking {
         })
     }
 
-    /// Whether it answers a part of 1.
+    /// Returns true if the result is a fraction between 0 and 1.
     pub fn is_share(self) -> bool {
         matches!(self, Ranking::PercentRank | Ranking::CumeDist)
     }
@@ -56,17 +57,17 @@ impl Ranking {
     }
 }
 
-/// Where peers stand in their partition.
+/// The position of a peer group within its partition.
 struct Place {
     first: usize,
     end: usize,
-    /// Which peers they are, from 1.
+    /// 1-based number of the peer group.
     number: usize,
-    /// Rows of the partition.
+    /// Number of rows in the partition.
     all: usize,
 }
 
-/// One value for all peers.
+/// Computes one value per peer group and repeats it for each row of the group.
 fn by_peers<T: Clone>(rows: &Rows, value: impl Fn(&Place) -> T) -> Vec<T> {
     let mut values = Vec::with_capacity(rows.count);
     let mut peers = rows.peers.iter().peekable();
@@ -82,7 +83,12 @@ fn by_peers<T: Clone>(rows: &Rows, value: impl Fn(&Place) -> T) -> Vec<T> {
     values
 }
 
-/// The number of each row's group, of which the first ones have a row more where they cannot all have the same.
+/// NTILE: returns the bucket number of each row. If the rows do not divide evenly, the first buckets get one
+/// extra row.
+///
+/// # Errors
+///
+/// Currently never fails.
 pub fn ntile(groups: usize, rows: &Rows) -> Result<ArrayRef> {
     let mut values: Vec<u64> = Vec::with_capacity(rows.count);
     for all in &rows.partitions {

@@ -1,11 +1,12 @@
-//! Folding the rows of frames that only move forwards: each row is looked at a few times, however long the frames are.
+//! Sliding window aggregation with the two-stacks algorithm. Frames only move forward, so each row is visited
+//! a constant number of times regardless of the frame size.
 
 use super::frame::Span;
 
-/// Frames of up to so many rows are folded anew, row by row: so sums of DOUBLE have the digits that MySQL gives them.
+/// Frames up to this size are recomputed row by row, so that DOUBLE sums round as in MySQL.
 const SHORT_ROWS_MAX: u32 = 16;
 
-/// What one function folds rows into. `join` is associative, and `empty` changes nothing.
+/// A monoid over rows: `lift` maps a row to a state, `combine` is associative, and `empty` is its identity.
 pub struct Fold<S, One, Join> {
     pub empty: S,
     pub one: One,
@@ -13,10 +14,15 @@ pub struct Fold<S, One, Join> {
 }
 
 impl<S: Copy, One: Fn(usize) -> S, Join: Fn(S, S) -> S> Fold<S, One, Join> {
-    /// Answers the fold of each frame, and returns the last one. `before` is that of rows that all frames have before the first row.
+    /// Emits the aggregate of each frame and returns the last one. `carried` is the aggregate of earlier rows
+    /// that precede row 0 in the frames starting there.
     ///
-    /// The rows that are in the frame lie on two sides of `middle`. What comes in is joined to `back`. What is to go out first lies in
-    /// `front`, as the folds from each row up to the middle, so that one of them is dropped with each row.
+    /// The rows of the frame are split at `middle`. Entering rows are combined into `back`. `front` holds the
+    /// suffix aggregates from each earlier row up to `middle`, so a leaving row pops one entry.
+    ///
+    /// # Errors
+    ///
+    /// Propagates the first error returned by `emit`.
     pub fn slide<E>(
         &self,
         before: S,
@@ -38,7 +44,7 @@ impl<S: Copy, One: Fn(usize) -> S, Join: Fn(S, S) -> S> Fold<S, One, Join> {
                 continue;
             }
             if !continues && (span.from < from || span.from >= to) {
-                // Another partition, or nothing in common with the frame before.
+                // A new partition, or no overlap with the previous frame.
                 (from, middle, to, back) = (span.from, span.from, span.from, self.empty);
                 front.clear();
             }
@@ -71,10 +77,10 @@ impl<S: Copy, One: Fn(usize) -> S, Join: Fn(S, S) -> S> Fold<S, One, Join> {
 mod tests {
     use super::*;
 
-    /// Joins texts, which tells the order and the number of times.
+    /// Aggregates row ranges, which verifies the combining order, and counts the row visits.
     fn sums(spans: &[(u32, u32)]) -> (Vec<(u32, u32)>, usize) {
         let calls = std::cell::Cell::new(0);
-        // The fold of consecutive rows is where they begin and end.
+        // The aggregate of consecutive rows is their range.
         let fold = Fold {
             empty: None,
             one: |row: usize| {
@@ -113,7 +119,7 @@ mod tests {
         };
         assert_eq!(sums(0, &running(4)), (vec![0, 1, 3, 6], 6));
         assert_eq!(sums(100, &running(4)), (vec![100, 101, 103, 106], 106));
-        // The next partition has nothing from before.
+        // The carried state does not apply to the next partition.
         let spans = [Span { from: 0, to: 1 }, Span { from: 1, to: 2 }, Span { from: 1, to: 3 }];
         assert_eq!(sums(100, &spans), (vec![100, 1, 3], 3));
     }
@@ -129,7 +135,7 @@ mod tests {
             (0..n)
                 .map(|row| (row.saturating_sub(40).max(if row < 2000 { 0 } else { 2000 }), row + 1))
                 .collect(),
-            // Ends that jump.
+            // Bounds that advance in jumps.
             (0..n).map(|row| (row / 100 * 100, (row / 1000 * 1000 + 1000).min(n))).collect(),
             (0..n).map(|row| ((row + 100).min(n), (row + 130).min(n))).collect(),
         ];

@@ -1,4 +1,4 @@
-//! Functions that answer the value of another row.
+//! Value window functions: FIRST_VALUE, LAST_VALUE, NTH_VALUE, LAG and LEAD.
 
 use arrow::array::{Array, ArrayRef, UInt32Array, new_null_array};
 use arrow::compute::{interleave, take};
@@ -9,19 +9,24 @@ use crate::context::EvalContext;
 use crate::error::{Error, Result};
 use crate::expr::Expr;
 
+/// A window function that returns the value of another row.
 #[derive(Debug)]
 pub enum Value {
     First,
     Last,
-    /// The constant place in the frame, from 1.
+    /// NTH_VALUE with its constant 1-based position in the frame.
     Nth(Expr),
-    /// So many rows before the current one; the frame does not matter.
+    /// LAG with its row offset. The frame is ignored.
     Lag(Expr),
     Lead(Expr),
 }
 
 impl Value {
-    /// `args` are the values and, if one was written, the default.
+    /// Evaluates the function. `args` are the values and the optional default.
+    ///
+    /// # Errors
+    ///
+    /// Returns `WrongArguments` or `IllegalFrame` for an invalid position or offset.
     pub fn eval(
         &self,
         ctx: &EvalContext,
@@ -65,7 +70,7 @@ fn distance(ctx: &EvalContext, by: &Expr, function: &str) -> Result<usize> {
     Ok(usize::try_from(by).unwrap_or(usize::MAX))
 }
 
-/// The value of the row that `place` names, or the current row's default.
+/// Returns the value of the row selected by `source_row`, or the current row's default.
 fn moved(
     args: &[ArrayRef],
     rows: &Rows,

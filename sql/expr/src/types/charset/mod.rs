@@ -1,4 +1,4 @@
-//! Character sets: what text may hold and how it travels.
+//! Character sets: their repertoires and encodings.
 
 pub(crate) mod codec;
 
@@ -11,7 +11,8 @@ use crate::error::{Error, Result};
 
 macro_rules! charsets {
     ($($variant:ident = $name:literal, $description:literal, $char_bytes_max:literal, $default:ident, $bin:ident;)*) => {
-        /// A character set. Text of all but `Binary` is held as UTF-8; the set says what is allowed in it and how it travels.
+        /// A character set. Text in every set except `Binary` is held as UTF-8; the set determines the
+        /// allowed characters and the external encoding.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
         pub enum Charset { $(#[doc = $description] $variant,)* }
 
@@ -87,7 +88,11 @@ impl Charset {
         &INFO[self as usize]
     }
 
-    /// Finds a character set by its name, in any letter case.
+    /// Finds a character set by name, case-insensitively.
+    ///
+    /// # Errors
+    ///
+    /// Returns `UnknownCharset` if there is none.
     pub fn from_name(name: &str) -> Result<Charset> {
         if name.eq_ignore_ascii_case("utf8") {
             return Ok(Charset::Utf8mb3);
@@ -101,7 +106,7 @@ impl Charset {
         self.info().name
     }
 
-    /// What SHOW CHARACTER SET says of it.
+    /// Returns the description shown by SHOW CHARACTER SET.
     #[must_use]
     pub fn description(self) -> &'static str {
         self.info().description
@@ -112,19 +117,19 @@ impl Charset {
         self.info().default_collation
     }
 
-    /// The `_bin` collation.
+    /// Returns the `_bin` collation.
     #[must_use]
     pub fn bin_collation(self) -> Collation {
         self.info().bin_collation
     }
 
-    /// The most bytes that one character takes.
+    /// Returns the maximum number of bytes per character.
     #[must_use]
     pub fn char_bytes_max(self) -> u32 {
         u32::from(self.info().char_bytes_max)
     }
 
-    /// The least bytes that one character takes.
+    /// Returns the minimum number of bytes per character.
     #[must_use]
     pub fn char_bytes_min(self) -> usize {
         match self {
@@ -134,8 +139,8 @@ impl Charset {
         }
     }
 
-    /// How many of the first bytes belong together because one of them could be taken for an ASCII character. Elsewhere each byte stands for
-    /// itself.
+    /// Returns how many leading bytes a scanner must consume as a unit, because one of them could be mistaken
+    /// for an ASCII character. Otherwise bytes can be scanned individually.
     #[must_use]
     pub fn bound_bytes(self, bytes: &[u8]) -> usize {
         let least = self.char_bytes_min();
@@ -153,26 +158,26 @@ impl Charset {
         }
     }
 
-    /// Is its text written as it is held?
+    /// Returns true if the external encoding equals the internal UTF-8 representation.
     #[must_use]
     pub fn is_utf8(self) -> bool {
         matches!(self, Charset::Utf8mb4 | Charset::Utf8mb3 | Charset::Binary)
     }
 
-    /// One of Unicode's encodings?
+    /// Returns true for the Unicode encodings.
     #[must_use]
     pub fn is_unicode(self) -> bool {
         use Charset as C;
         matches!(self, C::Utf8mb4 | C::Utf8mb3 | C::Ucs2 | C::Utf16 | C::Utf16le | C::Utf32)
     }
 
-    /// Are ASCII characters the same single bytes in it?
+    /// Returns true if ASCII characters are encoded as the same single bytes.
     fn keeps_ascii(self) -> bool {
-        // Sjis has a yen sign where the backslash is.
+        // Shift-JIS has a yen sign in place of the backslash.
         self.char_bytes_min() == 1 && !matches!(self, Charset::Swe7 | Charset::Sjis)
     }
 
-    /// Can the character set hold this character?
+    /// Returns true if the character set can represent `c`.
     #[must_use]
     pub fn can_hold(self, c: char) -> bool {
         match self {
@@ -184,7 +189,7 @@ impl Charset {
         }
     }
 
-    /// The bytes of `text` in this character set; characters that it cannot hold become `?`.
+    /// Encodes `text` in this character set. Unrepresentable characters become `?`.
     #[must_use]
     pub fn encode(self, text: &str) -> Cow<'_, [u8]> {
         match self {
@@ -198,7 +203,7 @@ impl Charset {
         }
     }
 
-    /// Appends the bytes of one character.
+    /// Appends the encoding of one character.
     pub fn encode_char(self, c: char, out: &mut impl Extend<u8>) {
         let code = c as u32;
         let utf8 = |c: char| c.encode_utf8(&mut [0; 4]).bytes().collect::<SmallVec<[u8; 4]>>();
@@ -223,7 +228,7 @@ impl Charset {
         }
     }
 
-    /// The text that `bytes` are in this character set; `None` when they are not valid in it.
+    /// Decodes `bytes` from this character set. Returns `None` if they are invalid.
     #[must_use]
     pub fn decode(self, bytes: &[u8]) -> Option<Cow<'_, str>> {
         match self {
@@ -242,7 +247,7 @@ impl Charset {
         }
     }
 
-    /// Text of two or four bytes a character. Bytes that are missing in front count as zeros.
+    /// Decodes a character set with 2- or 4-byte code units. Short input is left-padded with zeros.
     fn decode_wide(self, bytes: &[u8]) -> Option<String> {
         let missing = bytes.len().next_multiple_of(self.char_bytes_min()) - bytes.len();
         let filled = if missing == 0 {
@@ -263,7 +268,7 @@ impl Charset {
     }
 }
 
-/// The beginning of a value in a message about its bytes.
+/// Formats the first bytes of a value for an error message.
 #[must_use]
 pub fn printable(bytes: &[u8]) -> String {
     let shown = bytes.iter().take(6).map(|byte| match *byte {
@@ -273,7 +278,8 @@ pub fn printable(bytes: &[u8]) -> String {
     shown.collect::<String>() + if bytes.len() > 6 { "..." } else { "" }
 }
 
-/// The upper half of MySQL's latin1, which is cp1252 with its five holes filled by control characters.
+/// Bytes 0x80 to 0x9F of MySQL's latin1, which is cp1252 with its five unassigned bytes mapped to control
+/// characters.
 const CP1252_80: [char; 32] = [
     '\u{20AC}', '\u{81}', '\u{201A}', '\u{192}', '\u{201E}', '\u{2026}', '\u{2020}', '\u{2021}', '\u{2C6}',
     '\u{2030}', '\u{160}', '\u{2039}', '\u{152}', '\u{8D}', '\u{17D}', '\u{8F}', '\u{90}', '\u{2018}',
@@ -281,13 +287,13 @@ const CP1252_80: [char; 32] = [
     '\u{203A}', '\u{153}', '\u{9D}', '\u{17E}', '\u{178}',
 ];
 
-/// The character of a latin1 byte.
+/// Decodes a latin1 byte.
 #[must_use]
 pub fn latin1_char(byte: u8) -> char {
     if (0x80..0xA0).contains(&byte) { CP1252_80[usize::from(byte - 0x80)] } else { char::from(byte) }
 }
 
-/// The latin1 byte of a character.
+/// Encodes a character as latin1.
 #[must_use]
 pub fn latin1_byte(c: char) -> Option<u8> {
     match c as u32 {

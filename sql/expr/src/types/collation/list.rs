@@ -1,43 +1,43 @@
-//! The list of collations: their names and numbers, and where their weights are.
+//! The table of supported collations: names, ids and weight sources.
 
 use super::tailoring as t;
 use super::uca::Table;
 use crate::types::charset::Charset;
 
-/// How weights are found.
+/// The source of a collation's weights.
 #[derive(Clone, Copy)]
 pub(crate) enum Algorithm {
-    /// The bytes themselves.
+    /// Raw bytes.
     Bytes,
-    /// UTF-8 bytes, which order as code points do.
+    /// UTF-8 bytes, which sort in code point order.
     CodePoint,
-    /// One table's weights.
+    /// A weight table.
     Weights(Table),
 }
 
 use Algorithm::{Bytes, CodePoint, Weights};
 
-/// What trailing spaces mean in comparisons.
+/// The pad attribute: PAD SPACE or NO PAD.
 pub(crate) enum Pad {
     Space,
     None,
 }
 
-/// What is known of a collation.
+/// Static properties of a collation.
 pub(crate) struct Info {
-    /// MySQL's number of it, as the protocol uses it.
+    /// MySQL collation id, as used in the protocol.
     pub id: u16,
     pub name: &'static str,
     pub charset: Charset,
     pub algorithm: Algorithm,
     pub pad: Pad,
-    /// The number of bytes that a sort key takes per byte of text, as MySQL states it.
+    /// The Sortlen value that MySQL reports: sort key bytes per byte of text.
     pub sort_length: u8,
 }
 
 macro_rules! collations {
     ($($variant:ident = $id:literal, $name:literal, $charset:ident, $algorithm:expr, $pad:ident, $sort_length:literal;)*) => {
-        /// A collation of MySQL's.
+        /// A MySQL collation.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
         pub enum Collation { $(#[doc = $name] $variant,)* }
 

@@ -1,6 +1,7 @@
-//! Character sets and collations: how strings compare, hash, sort and match.
+//! Collations: string comparison, hashing, sorting and matching.
 //!
-//! Invariant: `compare(a, b)` orders as the bytes of `sort_key(a)` and `sort_key(b)` do, for every collation.
+//! Invariant: for every collation, `compare(a, b)` equals the bytewise order of `sort_key(a)` and
+//! `sort_key(b)`.
 
 pub(crate) mod list;
 pub(crate) mod tailoring;
@@ -23,7 +24,7 @@ impl Collation {
         &INFO[self as usize]
     }
 
-    /// MySQL's number of the collation, as the protocol uses it.
+    /// Returns the MySQL collation id, as used in the protocol.
     #[must_use]
     pub fn id(self) -> u16 {
         self.info().id
@@ -39,7 +40,7 @@ impl Collation {
         self.info().charset
     }
 
-    /// The number of bytes that a sort key takes per byte of text, as MySQL states it.
+    /// Returns the Sortlen value that MySQL reports: sort key bytes per byte of text.
     #[must_use]
     pub fn sort_length(self) -> u8 {
         self.info().sort_length
@@ -49,16 +50,20 @@ impl Collation {
         self.info().algorithm
     }
 
-    /// Are trailing spaces ignored in comparisons (PAD SPACE)?
+    /// Returns true if trailing spaces are ignored in comparisons (PAD SPACE).
     #[must_use]
     pub fn pads_space(self) -> bool {
         matches!(self.info().pad, Pad::Space)
     }
 
-    /// The default of a new database.
+    /// The default collation of a new database.
     pub const DEFAULT: Collation = Collation::Utf8mb4_0900AiCi;
 
-    /// Finds a collation by name, in any letter case; `utf8_…` means `utf8mb3_…`.
+    /// Finds a collation by name, case-insensitively. `utf8_…` is an alias of `utf8mb3_…`.
+    ///
+    /// # Errors
+    ///
+    /// Returns `UnknownCollation` if there is none.
     pub fn from_name(name: &str) -> Result<Collation> {
         let lower = name.to_ascii_lowercase();
         let lower = match lower.strip_prefix("utf8_") {
@@ -69,25 +74,27 @@ impl Collation {
         found.ok_or_else(|| Error::UnknownCollation { name: name.to_string() })
     }
 
-    /// Finds a collation by MySQL's number.
+    /// Finds a collation by its MySQL id.
     #[must_use]
     pub fn from_id(id: u16) -> Option<Collation> {
         Collation::ALL.iter().copied().find(|c| c.id() == id)
     }
 
-    /// Is it its character set's default?
+    /// Returns true if this is the default collation of its character set.
     #[must_use]
     pub fn is_default(self) -> bool {
         self.charset().default_collation() == self
     }
 
-    /// A `_bin` collation or `binary`: equal means identical (up to padding).
+    /// Returns true for `binary` and the code point `_bin` collations, in which equal strings are identical
+    /// apart from padding.
     #[must_use]
     pub fn is_bin(self) -> bool {
         matches!(self.algorithm(), Algorithm::Bytes | Algorithm::CodePoint) || self == Collation::Latin1Bin
     }
 
-    /// Do equal strings always have equal bytes, so that bytes may be compared, hashed and grouped directly?
+    /// Returns true if equal strings always have equal bytes, so that the bytes can be compared, hashed and
+    /// grouped directly.
     #[must_use]
     pub fn is_bytewise(self) -> bool {
         !self.pads_space() && matches!(self.algorithm(), Algorithm::Bytes | Algorithm::CodePoint)
@@ -104,18 +111,19 @@ impl Collation {
         }
     }
 
-    /// Are two strings equal?
+    /// Returns true if two strings are equal in this collation.
     #[must_use]
     pub fn equal(self, a: &[u8], b: &[u8]) -> bool {
         a == b || (!self.is_bytewise() && self.compare(a, b) == Ordering::Equal)
     }
 
-    /// Appends the sort key: byte order of sort keys is the collation's order.
+    /// Appends the sort key. The byte order of sort keys is the collation order.
     pub fn sort_key_into(self, text: &[u8], out: &mut Vec<u8>) {
         let text = if self.pads_space() { trim_spaces(text) } else { text };
         match self.algorithm() {
             Algorithm::Bytes => out.extend_from_slice(text),
-            // A pad-space collation orders "a\t" below "a" = "a ": a key must say so at its end.
+            // With PAD SPACE, `"a\t"` sorts before `"a"`, which equals `"a "`, so the key needs an end
+            // marker.
             Algorithm::CodePoint if self.pads_space() => {
                 push_padded(text.iter().copied(), b' ', out, |byte, out| out.push(byte));
             }
@@ -124,7 +132,7 @@ impl Collation {
         }
     }
 
-    /// The sort key.
+    /// Returns the sort key.
     #[must_use]
     pub fn sort_key(self, text: &[u8]) -> Vec<u8> {
         let mut out = Vec::with_capacity(text.len() * 2 + 2);
@@ -132,11 +140,11 @@ impl Collation {
         out
     }
 
-    /// What the sort keys of all texts begin with that have these characters in front.
+    /// Returns a prefix shared by the sort keys of all strings that start with `text`.
     #[must_use]
     pub fn sort_key_prefix(self, text: &[u8]) -> Vec<u8> {
         let text = match self.algorithm() {
-            // The levels after the first one would have to be left out: any text, then.
+            // A multi-level padded key has no usable prefix, so match any string.
             Algorithm::Weights(table) if self.pads_space() && table.levels() > 1 => return Vec::new(),
             Algorithm::Weights(table) => table.weighed_for_good(text),
             _ => text,
@@ -157,7 +165,7 @@ impl Collation {
         }
     }
 
-    /// Feeds a hasher so that equal strings hash alike.
+    /// Hashes a string so that equal strings have equal hashes.
     pub fn hash_into<H: Hasher>(self, text: &[u8], hasher: &mut H) {
         if self.is_bytewise() {
             hasher.write(text);
@@ -167,7 +175,7 @@ impl Collation {
         hasher.write_u8(0xFF);
     }
 
-    /// Are two characters equal, as LIKE compares them?
+    /// Returns true if two characters are equal for LIKE.
     #[must_use]
     pub fn chars_equal(self, a: char, b: char) -> bool {
         if a == b {
@@ -185,7 +193,7 @@ fn trim_spaces(text: &[u8]) -> &[u8] {
     &text[..end]
 }
 
-/// Compares as if the shorter text were padded with spaces.
+/// Compares as if the shorter string were padded with spaces.
 fn compare_padded(a: &[u8], b: &[u8]) -> Ordering {
     let common = a.len().min(b.len());
     a[..common].cmp(&b[..common]).then_with(|| {
@@ -195,15 +203,19 @@ fn compare_padded(a: &[u8], b: &[u8]) -> Ordering {
     })
 }
 
-/// Writes a key for pad-space order of a text whose trailing spaces were cut: `00 01 n x` for n spaces before a weight x below
-/// the space's, `00 02` for the end, `00 03 !n x` for n > 0 spaces before a weight above it, and such a weight as it is otherwise.
+/// Writes a PAD SPACE sort key for weights whose trailing spaces have been removed:
+///
+/// - `00 01 n x`: `n` spaces followed by a weight `x` below that of a space
+/// - `00 02`: the end of the string
+/// - `00 03 !n x`: `n > 0` spaces followed by a weight `x` above that of a space
+/// - `x`: such a weight without preceding spaces
 pub(super) fn push_padded<W: Ord + Copy>(
     weights: impl Iterator<Item = W>,
     space: W,
     out: &mut Vec<u8>,
     push: impl Fn(W, &mut Vec<u8>),
 ) {
-    // Two bytes per mark, so that a mark is never mistaken for the first byte of a two-byte weight.
+    // Markers have two bytes so that they cannot be confused with the first byte of a two-byte weight.
     let count = |mut n: usize, flip: u8, out: &mut Vec<u8>| {
         while n >= 0xFF {
             out.push(0xFF ^ flip);
@@ -234,7 +246,7 @@ pub(super) fn push_padded<W: Ord + Copy>(
     out.extend_from_slice(&PADDED_END);
 }
 
-/// The last bytes of every key that [`push_padded`] writes.
+/// End marker of every key written by [`push_padded`].
 const PADDED_END: [u8; 2] = [0, 2];
 
 impl Serialize for Collation {
@@ -257,7 +269,7 @@ impl std::fmt::Display for Collation {
 }
 
 impl Collation {
-    /// Do upper and lower case differ?
+    /// Returns true if the collation is case-sensitive.
     #[must_use]
     pub fn is_case_sensitive(self) -> bool {
         self.is_bin() || self.name().ends_with("_cs") || self.name().ends_with("_ks")

@@ -1,8 +1,9 @@
-//! Weights of characters: the tables behind the case- and accent-insensitive collations.
+//! Collation weight tables, including those of the Unicode Collation Algorithm (UCA).
 //!
-//! `weights/*.bin`: per code point with explicit weights `varint(delta) | primary count + secondary count << 4 | tertiary count |
-//! varint weights`. uca900 is the Default Unicode Collation Element Table of UCA 9.0.0, uca520 and uca400 those of 5.2.0 and 4.0.0, general MySQL's
-//! one-weight folding. Han, Hangul and unassigned characters are computed as the UCA says.
+//! `weights/*.bin` has one record per code point with explicit weights: `varint(delta) | primary count +
+//! secondary count << 4 | tertiary count | varint weights`. `uca900`, `uca520` and `uca400` are the Default
+//! Unicode Collation Element Tables of UCA 9.0.0, 5.2.0 and 4.0.0. `general` is MySQL's single-weight
+//! folding. Weights of Han, Hangul and unassigned characters are computed as the UCA specifies.
 
 use std::cmp::Ordering;
 use std::sync::OnceLock;
@@ -12,7 +13,7 @@ use super::whole_text;
 use crate::types::charset::Charset;
 use crate::types::charset::codec;
 
-/// Which weights.
+/// The weight table of a collation.
 #[derive(Debug, Clone, Copy)]
 pub enum Table {
     /// UCA 9.0.0, primary weights.
@@ -25,7 +26,7 @@ pub enum Table {
     Uca520,
     /// UCA 4.0.0, primary weights.
     Uca400,
-    /// One weight per character of the basic plane.
+    /// One weight per character of the Basic Multilingual Plane.
     General,
     Latin1Swedish,
     Latin1General,
@@ -33,23 +34,23 @@ pub enum Table {
     Latin1Danish,
     Latin1German1,
     Latin1Spanish,
-    /// The latin1 bytes themselves.
+    /// Raw latin1 bytes.
     Latin1Bytes,
-    /// ASCII without case.
+    /// Case-insensitive ASCII.
     AsciiUpper,
-    /// The bytes of a character set of its own, two by two.
+    /// The encoded bytes in this character set, two per weight.
     Encoded(Charset),
-    /// The same, but characters of four bytes are behind all others.
+    /// GB18030 bytes, with four-byte characters sorted after all others.
     Gb18030Places,
-    /// Thai: vowels and tones behind the consonants they belong to.
+    /// Thai: vowels and tone marks sort after their consonants.
     Thai,
-    /// latin2_czech_cs: letters, then accents, then case, then what stands between words.
+    /// latin2_czech_cs: letters, then accents, then case, then punctuation and spaces.
     CzechOfLatin2(&'static Tailoring),
-    /// A language's own order, by letters alone.
+    /// A tailoring, primary level only.
     PrimaryOf(&'static Tailoring),
-    /// A language's own order on all its levels.
+    /// A tailoring with all its levels.
     Tailored(&'static Tailoring),
-    /// The same, and Hiragana before Katakana.
+    /// A tailoring with an additional level that sorts Hiragana before Katakana.
     KanaSensitive(&'static Tailoring),
 }
 
@@ -74,13 +75,13 @@ struct Entry {
 
 const NO_ENTRY: Entry = Entry { offset: u32::MAX, counts: [0; LEVELS] };
 
-/// Latin letters with and without marks lie below: their weights are at hand.
+/// Code points below this limit, which covers the Latin letters, have a direct lookup table.
 pub(crate) const COMMON_CODES: usize = 0x300;
 
 struct Loaded {
     entries: Vec<Entry>,
     weights: Vec<u16>,
-    /// Primary weight of a common character; 0 when it has none or several.
+    /// Primary weight of each common character, or 0 if it has none or several.
     common: [u16; COMMON_CODES],
 }
 
@@ -148,7 +149,7 @@ fn general() -> &'static Loaded {
     })
 }
 
-/// The one weight of a common character at the front of `text`, and the character's length.
+/// Returns the single weight of a common character at the start of `text`, and the character's length.
 #[inline]
 fn weigh_first(common: &[u16; COMMON_CODES], text: &[u8]) -> Option<(u16, usize)> {
     let (code, length) = match *text {
@@ -159,7 +160,8 @@ fn weigh_first(common: &[u16; COMMON_CODES], text: &[u8]) -> Option<(u16, usize)
     Some((common[code], length)).filter(|(weight, _)| *weight != 0)
 }
 
-/// The character at the front of `text` and its length; a stray byte counts as a character of its own.
+/// Decodes the first character of `text` and returns it with its length. An invalid byte counts as one
+/// character.
 #[inline]
 pub(crate) fn next_char(text: &[u8]) -> (u32, usize) {
     let continued = |at: usize| text.get(at).map_or(0, |b| u32::from(b & 0x3F));
@@ -177,7 +179,7 @@ pub(crate) fn next_char(text: &[u8]) -> (u32, usize) {
 }
 
 impl Loaded {
-    /// The explicit weights of one level.
+    /// Returns the explicit weights of one level.
     fn explicit(&self, code: u32, level: usize) -> Option<&[u16]> {
         let entry = self.entries.get(code as usize).filter(|e| e.offset != u32::MAX)?;
         let start =
@@ -186,7 +188,8 @@ impl Loaded {
     }
 }
 
-/// Weights of a character without an entry, by UCA 9.0.0: two primaries in two elements.
+/// Emits the implicit weights of an unlisted character per UCA 9.0.0: two collation elements with one primary
+/// weight each.
 fn implicit900(code: u32, level: usize, push: &mut dyn FnMut(u16)) {
     match level {
         1 => return push(0x20),
@@ -208,7 +211,7 @@ fn implicit900(code: u32, level: usize, push: &mut dyn FnMut(u16)) {
     push((code & 0x7FFF | 0x8000) as u16);
 }
 
-/// As MySQL computes them for UCA 5.2.0, and for 4.0.0 in the basic plane.
+/// Emits implicit weights as MySQL computes them for UCA 5.2.0, and for UCA 4.0.0 within the BMP.
 fn implicit520(code: u32, push: &mut dyn FnMut(u16)) {
     let base = match code {
         0x4E00..=0x9FA5 => 0xFB40,
@@ -228,7 +231,7 @@ fn hangul900(table: &Loaded, code: u32, level: usize, push: &mut dyn FnMut(u16))
     }
 }
 
-/// A character's bytes, two by two.
+/// Emits a character's encoded bytes, two per weight.
 fn encoded(charset: Charset, code: u32, push: &mut dyn FnMut(u16)) {
     let mut bytes = smallvec::SmallVec::<[u8; 4]>::new();
     charset.encode_char(char::from_u32(code).unwrap_or('?'), &mut bytes);
@@ -237,7 +240,7 @@ fn encoded(charset: Charset, code: u32, push: &mut dyn FnMut(u16)) {
     }
 }
 
-/// The fourth level of Japanese: Hiragana, then Katakana.
+/// Returns the quaternary weight for Japanese, which sorts Hiragana before Katakana.
 fn kana(code: u32) -> Option<u16> {
     match code {
         0x3041..=0x3096 | 0x309D..=0x309E => Some(2),
@@ -257,7 +260,7 @@ impl Table {
         }
     }
 
-    /// Are the weights the bytes of a character set of its own?
+    /// Returns true if the weights are the encoded bytes of the character set.
     pub(crate) fn weighs_bytes(self) -> bool {
         match self {
             Table::Encoded(_) | Table::Gb18030Places | Table::Thai => true,
@@ -266,12 +269,12 @@ impl Table {
         }
     }
 
-    /// Are the weights single bytes?
+    /// Returns true if each weight is a single byte.
     pub(crate) fn weighs_latin1(self) -> bool {
         matches!(self, Table::Latin1Bytes | Table::AsciiUpper) || self.latin1().is_some()
     }
 
-    /// Primary weights of common characters, 0 where one has none or several.
+    /// Returns the primary weights of common characters, with 0 for those that have none or several.
     fn common(self) -> Option<&'static [u16; COMMON_CODES]> {
         match self {
             Table::Uca900Ai => Some(&uca900().common),
@@ -295,7 +298,7 @@ impl Table {
         }
     }
 
-    /// The language that changes the table at a level.
+    /// Returns the tailoring that applies at `level`.
     fn tailoring(self, level: usize) -> Option<&'static Tailoring> {
         match self {
             Table::PrimaryOf(tailoring) | Table::Tailored(tailoring) => Some(tailoring),
@@ -305,7 +308,8 @@ impl Table {
         }
     }
 
-    /// A text without the characters at its end that a language may weigh together with what follows.
+    /// Returns the prefix of `text` whose weights cannot change when more text follows, by removing trailing
+    /// characters that may start a contraction.
     pub(crate) fn weighed_for_good(self, text: &[u8]) -> &[u8] {
         if matches!(self, Table::Thai) {
             return &text[..text.iter().position(|b| !b.is_ascii()).unwrap_or(text.len())];
@@ -314,7 +318,7 @@ impl Table {
         text.trim_end_matches(|c| tailoring.may_continue(c)).as_bytes()
     }
 
-    /// The weights of a character at a level.
+    /// Emits the weights of a character at `level`.
     pub(crate) fn char_weights(self, code: u32, level: usize, push: &mut dyn FnMut(u16)) {
         if let Some(tailoring) = self.tailoring(level) {
             return tailoring.char_weights(code, level, push);
@@ -370,30 +374,32 @@ impl Table {
         }
     }
 
-    /// The weight of a space, which pads shorter texts.
+    /// Returns the weight of a space, which pads the shorter string.
     fn space(self, level: usize) -> u16 {
         let mut weight = 0;
         self.char_weights(0x20, level, &mut |w| weight = w);
         weight
     }
 
-    /// Are shorter texts filled up with spaces, where the collation ignores trailing ones? Otherwise they are cut off.
+    /// Returns true if a PAD SPACE collation pads the shorter string with spaces, rather than stripping
+    /// trailing spaces.
     pub(crate) fn pads(self) -> bool {
         !matches!(self, Table::CzechOfLatin2(_))
     }
 
-    /// Compares two texts.
+    /// Compares two strings.
     #[must_use]
     pub fn compare(self, a: &[u8], b: &[u8], pad: bool) -> Ordering {
         let pad = pad && self.pads();
         let (mut a, mut b) = (a, b);
         if let Some(common) = self.common() {
-            // The equal beginning, as far as both have common characters with one weight each.
+            // Fast path: compare while both strings have common characters with a single weight.
             while let (Some((x, x_length)), Some((y, y_length))) =
                 (weigh_first(common, a), weigh_first(common, b))
             {
                 if x != y {
-                    // Nothing that follows changes a primary weight, except of characters that begin a contraction: they have none here.
+                    // Later characters cannot change this result: characters that start a contraction have no
+                    // entry in `common`.
                     return x.cmp(&y);
                 }
                 (a, b) = (&a[x_length..], &b[y_length..]);
@@ -428,7 +434,8 @@ impl Table {
         }
     }
 
-    /// Appends the sort key: big-endian weights, levels separated by a zero weight. With `pad`, the text's trailing spaces were cut.
+    /// Appends the sort key: big-endian weights, with levels separated by a zero weight. With `pad`, trailing
+    /// spaces must already have been removed.
     pub fn sort_key_into(self, text: &[u8], pad: bool, out: &mut Vec<u8>) {
         if pad && self.pads() {
             for level in 0..self.levels() {
@@ -469,7 +476,7 @@ impl Table {
     }
 }
 
-/// The weights of a text at one level, in order.
+/// Iterator over the weights of a string at one level.
 struct Weights<'a> {
     table: Table,
     tailoring: Option<&'static Tailoring>,
@@ -533,7 +540,7 @@ impl Iterator for Weights<'_> {
     }
 }
 
-/// Do two characters have the same weights on every level?
+/// Returns true if two characters have the same weights at every level.
 #[must_use]
 pub fn char_weights_equal(table: Table, a: char, b: char) -> bool {
     (0..table.levels()).all(|level| {

@@ -1,4 +1,4 @@
-//! The weights of a text as WEIGHT_STRING() shows them.
+//! Computes weight strings in the format returned by WEIGHT_STRING().
 
 use super::Collation;
 use super::list::Algorithm;
@@ -6,13 +6,13 @@ use super::uca::{Table, next_char};
 use crate::types::charset::Charset;
 
 impl Collation {
-    /// MySQL's own sort key of a text, trailing spaces included.
+    /// Returns MySQL's sort key for a string, including trailing spaces.
     #[must_use]
     pub fn weight_string(self, text: &[u8]) -> Vec<u8> {
         match self.algorithm() {
             Algorithm::Weights(table) => table.weight_string(text, self.charset()),
             Algorithm::CodePoint if self.pads_space() => {
-                // Code points, in as many bytes as the set's greatest one needs.
+                // Code points, in as many bytes as the character set's largest one needs.
                 let skip = match self.charset().char_bytes_max() {
                     1 => 3,
                     2 | 3 => 2,
@@ -51,7 +51,8 @@ impl Table {
                     let mut is_first_of_two = false;
                     for weight in key.chunks(2) {
                         out.push(weight[0]);
-                        // A last byte may be alone, but not in Chinese weights: there are two, and four from FF on.
+                        // A single-byte weight has no second byte. Chinese weights always have two bytes, or
+                        // four if they start with 0xFF.
                         let is_second = is_first_of_two;
                         is_first_of_two = !is_second && weight[0] == 0xFF;
                         if weight[1] != 0 || is_second || (is_chinese && weight[0] >= 0x80) {
@@ -61,7 +62,7 @@ impl Table {
                 }
                 _ if self.weighs_latin1() => out.extend(key.chunks(2).map(|weight| weight[1])),
                 _ => {
-                    // Texts without Kana have no fourth level.
+                    // A string without Kana has no fourth level.
                     if level > 0 && !(level == 3 && key.is_empty()) {
                         out.extend_from_slice(&[0, 0]);
                     }

@@ -1,16 +1,17 @@
-//! Orders in which a character's weight depends on the text around it.
+//! Context-sensitive collations, in which the weight of a character depends on the surrounding text.
 
 use super::tailoring::Tailoring;
 use crate::types::charset::Charset;
 
 const CONSONANTS: std::ops::RangeInclusive<u8> = 0xA1..=0xCE;
-/// Vowels that are written before the consonant which they follow.
+/// Vowels that are written before the consonant they follow in pronunciation.
 const LEADING_VOWELS: std::ops::RangeInclusive<u8> = 0xE0..=0xE4;
-/// Signs above letters, by their weight.
+/// Tone marks and diacritics, in weight order.
 const SIGNS: [u8; 6] = [0xEC, 0xE7, 0xE8, 0xE9, 0xEA, 0xEB];
 
-/// The weights of tis620_thai_ci: a leading vowel changes places with its consonant, and signs go to the end, where they tell how far in front they
-/// stood. Where several signs go there, the text does not move up for the later ones, and MySQL's order is what comes of that.
+/// Returns the weights of tis620_thai_ci. A leading vowel is swapped with its consonant, and marks move to
+/// the end with a weight that encodes their position. With several marks, earlier ones are not shifted to
+/// make room for later ones, which reproduces MySQL's order.
 pub fn thai(text: &str) -> Vec<u16> {
     let mut bytes = Charset::Tis620.encode(text).into_owned();
     let last = bytes.len().saturating_sub(1);
@@ -39,13 +40,14 @@ pub fn thai(text: &str) -> Vec<u16> {
     bytes.into_iter().map(|byte| u16::from(byte) << 8).collect()
 }
 
-/// The weight of a space on the first three levels of latin2_czech_cs; several count as one.
+/// Weight of a space at the first three levels of latin2_czech_cs. Consecutive spaces count as one.
 const GAP: u16 = 2;
 
-/// The weights of latin2_czech_cs on a level: letters, accents, case, all characters. Where there is no letter there is nothing but on the last one.
+/// Returns the weights of latin2_czech_cs at one level: letters, accents, case, or all characters.
+/// Non-letters have a weight only at the last level.
 pub fn czech(tailoring: &Tailoring, text: &str, level: usize) -> Vec<u16> {
     let mut out: Vec<u16> = Vec::new();
-    // Both are gaps, and none counts at the end.
+    // Spaces and tabs both weigh as spaces and are ignored at the end.
     let mut rest = text.trim_end_matches([' ', '\t']);
     while let Some(first) = rest.chars().next() {
         let (mut letter, mut weight) = (Vec::new(), Vec::new());

@@ -1,15 +1,18 @@
-//! The form in which documents are kept.
+//! Binary storage format of JSON documents.
 //!
-//! A value is a tag and its body; integers are little-endian.
+//! A value is a tag followed by its body. Integers are little-endian.
 //!
 //! ```text
-//! scalars   1 to 10   null, false, true; 8 bytes of a number, a date or a time; length (4 B) and text of a decimal, a string
+//! scalars   0 to 10   null, false, true: no body; number, date, time: 8 B;
+//!                     decimal, string: length (4 B) and text
 //! opaque    11        type (1 B), length (4 B), bytes
 //! array     12        size (4 B), count (4 B), offset of each element (4 B), elements
-//! object    13        size (4 B), count (4 B), offsets of each member's name and value and the name's length (4 B each), names, values
+//! object    13        size (4 B), count (4 B), per member the name offset, value offset
+//!                     and name length (4 B each), names, values
 //! ```
 //!
-//! Offsets count from the tag, so that a part of a document is a document. Members are sorted: one is found by halving.
+//! Offsets are relative to the container's tag, so every nested value is itself a valid document. Members are
+//! sorted and are looked up by binary search.
 
 use std::cmp::Ordering;
 
@@ -31,7 +34,7 @@ const OPAQUE: u8 = 11;
 const ARRAY: u8 = 12;
 const OBJECT: u8 = 13;
 
-/// Bytes before the table of an array or object.
+/// Size of the header that precedes the offset table of an array or object.
 const HEADER: usize = 9;
 const ELEMENT: usize = 4;
 const MEMBER: usize = 12;
@@ -55,7 +58,7 @@ fn push_number(out: &mut Vec<u8>, tag: u8, bits: u64) {
     out.extend_from_slice(&bits.to_le_bytes());
 }
 
-/// Appends a value.
+/// Appends the binary encoding of `value`.
 pub fn encode(value: &Json, out: &mut Vec<u8>) {
     match value {
         Json::Null => out.push(NULL),
@@ -115,12 +118,12 @@ fn end(out: &mut [u8], start: usize) {
     set_u32(out, start + 1, size);
 }
 
-/// A stored value, read where it lies. What is damaged reads as null.
+/// A zero-copy view of a binary JSON value. Corrupt data reads as null.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct View<'a>(&'a [u8]);
 
 impl<'a> View<'a> {
-    /// A document, or what begins with one.
+    /// Creates a view of the value at the start of `stored`.
     #[must_use]
     pub fn new(stored: &'a [u8]) -> View<'a> {
         View(stored)
@@ -139,13 +142,13 @@ impl<'a> View<'a> {
         self.0.get(from..from.saturating_add(length)).unwrap_or_default()
     }
 
-    /// Where it begins, which no other value of the document does.
+    /// Returns the value's address, which identifies it within its document.
     #[must_use]
     pub fn place(self) -> *const u8 {
         self.0.as_ptr()
     }
 
-    /// The value alone, as a document of its own.
+    /// Returns the bytes of this value, which form a standalone document.
     #[must_use]
     pub fn bytes(self) -> &'a [u8] {
         let length = match self.tag() {
@@ -168,7 +171,7 @@ impl<'a> View<'a> {
         self.tag() == OBJECT
     }
 
-    /// Elements or members; 0 of a scalar.
+    /// Returns the number of elements or members, or 0 for a scalar.
     #[must_use]
     pub fn count(self) -> usize {
         if self.is_array() || self.is_object() { self.u32_at(5) } else { 0 }
@@ -178,14 +181,14 @@ impl<'a> View<'a> {
         View(if offset == 0 { &[] } else { self.0.get(offset..).unwrap_or_default() })
     }
 
-    /// An element of an array.
+    /// Returns the array element at `index`.
     #[must_use]
     pub fn element(self, place: usize) -> Option<View<'a>> {
         let known = self.is_array() && place < self.count();
         known.then(|| self.value_at(self.u32_at(HEADER + place * ELEMENT)))
     }
 
-    /// A member's name and value.
+    /// Returns the name and value of the member at `index`.
     #[must_use]
     pub fn member_at(self, place: usize) -> (&'a str, View<'a>) {
         let entry = HEADER + place * MEMBER;
@@ -193,7 +196,7 @@ impl<'a> View<'a> {
         (std::str::from_utf8(name).unwrap_or_default(), self.value_at(self.u32_at(entry + 4)))
     }
 
-    /// The member of this name.
+    /// Looks up a member by name.
     #[must_use]
     pub fn member(self, name: &str) -> Option<View<'a>> {
         if !self.is_object() {
@@ -212,7 +215,7 @@ impl<'a> View<'a> {
         None
     }
 
-    /// Elements, or members' values.
+    /// Iterates over the elements of an array or the member values of an object.
     pub fn children(self) -> impl Iterator<Item = View<'a>> {
         let is_object = self.is_object();
         (0..self.count()).map(move |place| match is_object {
@@ -221,7 +224,7 @@ impl<'a> View<'a> {
         })
     }
 
-    /// The tree.
+    /// Decodes the value to tree form.
     #[must_use]
     pub fn to_tree(self) -> Json {
         let bits = self.0.get(1..9).and_then(|bytes| bytes.try_into().ok()).map_or(0, u64::from_le_bytes);
@@ -270,7 +273,7 @@ mod tests {
         assert_eq!(last.to_tree(), Json::String("x".into()));
         assert!(view.member("b").is_none() && view.element(0).is_none());
         for length in 0..stored.len() {
-            // Damaged documents are read without harm.
+            // Reading a truncated document must not panic.
             let _ = View::new(&stored[..length]).to_tree();
         }
     }

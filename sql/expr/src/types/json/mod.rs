@@ -1,5 +1,5 @@
-//! JSON documents: a tree to build and change them, a binary form to keep them and to find members without reading the rest, their text,
-//! paths, and their order.
+//! JSON support: a tree representation for building and modifying documents, a binary storage format with
+//! random access, text parsing and printing, path expressions and ordering.
 
 mod binary;
 mod order;
@@ -22,7 +22,7 @@ use crate::error::{Error, Result};
 use crate::types::format::{bit_bytes, to_text};
 use crate::types::{Datum, Decimal, Duration, FieldType, MysqlType, Time};
 
-/// A document or a part of one.
+/// A JSON value in tree form.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Json {
     Null,
@@ -35,20 +35,20 @@ pub enum Json {
     Date(Time),
     DateTime(Time),
     Time(Duration),
-    /// Bytes of a type without a form of its own, with MySQL's number of it.
+    /// A value of a SQL type that has no JSON representation: the MySQL type code and the raw bytes.
     Opaque(u8, Vec<u8>),
     Array(Vec<Json>),
-    /// By length of the name, then by its bytes; none twice.
+    /// Members with unique names, sorted by name length and then by name bytes.
     Object(Vec<(String, Json)>),
 }
 
-/// The order in which members are kept.
+/// Compares member names in storage order: by length, then bytewise.
 pub fn name_order(a: &str, b: &str) -> Ordering {
     a.len().cmp(&b.len()).then_with(|| a.as_bytes().cmp(b.as_bytes()))
 }
 
 impl Json {
-    /// An object; of members with one name the last counts.
+    /// Creates an object. If a name occurs more than once, the last member wins.
     #[must_use]
     pub fn object(mut members: Vec<(String, Json)>) -> Json {
         members.sort_by(|a, b| name_order(&a.0, &b.0));
@@ -62,7 +62,7 @@ impl Json {
         Json::Object(kept)
     }
 
-    /// What a value becomes as a part of a document: texts are strings, not documents.
+    /// Converts a SQL value to a JSON value. A string becomes a JSON string and is not parsed.
     #[must_use]
     pub fn of(value: &Datum, ty: &FieldType) -> Json {
         match value {
@@ -107,7 +107,7 @@ impl Json {
         }
     }
 
-    /// Levels: a scalar has one.
+    /// Returns the nesting depth. A scalar has depth 1.
     #[must_use]
     pub fn depth(&self) -> usize {
         let inner = match self {
@@ -118,7 +118,7 @@ impl Json {
         1 + inner.unwrap_or(0)
     }
 
-    /// Elements of an array, members of an object, or 1.
+    /// Returns the number of elements or members, or 1 for a scalar.
     #[must_use]
     pub fn length(&self) -> usize {
         match self {
@@ -128,7 +128,7 @@ impl Json {
         }
     }
 
-    /// As a column keeps it.
+    /// Encodes the value in the binary storage format.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut out = Vec::new();
@@ -137,7 +137,7 @@ impl Json {
     }
 }
 
-/// The error of a text that is no document.
+/// Converts a JSON parse error to a MySQL error.
 #[must_use]
 pub fn bad_text(bad: BadText, argument: usize, function: &'static str) -> Error {
     match bad {
@@ -150,14 +150,18 @@ pub fn bad_text(bad: BadText, argument: usize, function: &'static str) -> Error 
     }
 }
 
-/// The error of a text that is no path, with the place around which it is wrong.
+/// Returns the error for an invalid path expression at the given position.
 #[must_use]
 pub fn bad_path(position: usize) -> Error {
     let message = "Invalid JSON path expression. The error is around character position";
     Error::Json { code: 3143, message: format!("{message} {position}.") }
 }
 
-/// CAST(… AS JSON): a text is a document, everything else a part of one.
+/// CAST(… AS JSON): parses a string as a document, and converts any other value to a JSON value.
+///
+/// # Errors
+///
+/// Returns error 3141 for invalid JSON text, or 3157 if it is nested too deeply.
 pub fn cast(value: &Datum, from: &FieldType) -> Result<Datum> {
     let document = match value {
         Datum::String(text) if from.is_string() => {
@@ -168,13 +172,13 @@ pub fn cast(value: &Datum, from: &FieldType) -> Result<Datum> {
     Ok(Datum::Bytes(document.to_bytes()))
 }
 
-/// The text of a stored document.
+/// Formats a binary document as text.
 #[must_use]
 pub fn to_string(stored: &[u8]) -> String {
     View::new(stored).to_tree().to_string()
 }
 
-/// MySQL's number of a type whose values are bytes.
+/// Returns the MySQL type code for an opaque value.
 fn type_number(tp: MysqlType) -> u8 {
     match tp {
         MysqlType::Bit => 16,

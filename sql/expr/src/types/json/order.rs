@@ -1,9 +1,9 @@
-//! The order of documents: by type, then by value. Equal numbers are equal whatever their types.
+//! Ordering of JSON values: by type, then by value. Numbers compare by value regardless of their type.
 
 use super::Json;
 use crate::types::Decimal;
 
-/// Appends bytes that order as documents do.
+/// Appends a memcomparable sort key for `value`.
 pub fn sort_key(value: &Json, out: &mut Vec<u8>) {
     match value {
         Json::Null => out.push(1),
@@ -53,7 +53,7 @@ fn push_bits(tag: u8, bits: u64, out: &mut Vec<u8>) {
     out.extend_from_slice(&bits.to_be_bytes());
 }
 
-/// With an end that comes before every other byte.
+/// Appends escaped bytes and a terminator that sorts before any content.
 fn push_bytes(bytes: &[u8], out: &mut Vec<u8>) {
     for byte in bytes {
         out.push(*byte);
@@ -64,7 +64,7 @@ fn push_bytes(bytes: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(&[0, 0]);
 }
 
-/// A number's sign, the power of ten of its first digit, and its digits without zeros at the ends.
+/// Appends a number as its sign, decimal exponent and significant digits.
 fn push_number(text: &str, out: &mut Vec<u8>) {
     let (negative, text) = text.strip_prefix('-').map_or((false, text), |rest| (true, rest));
     let (mantissa, exponent) = text.split_once('e').unwrap_or((text, "0"));

@@ -1,26 +1,34 @@
-//! JSON text to a tree, with the messages of the parser that MySQL uses.
+//! JSON text parser. Error messages match those of RapidJSON, which MySQL uses.
 
 use super::Json;
 
-/// Levels that a document may have.
+/// Maximum nesting depth of a document.
 pub const DEPTH_MAX: usize = 100;
 
-/// Why a text is no document.
+/// An error in JSON text.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum BadText {
-    /// What was met, and at which byte.
+    /// A syntax error, with its message and byte offset.
     At(&'static str, usize),
     TooDeep,
 }
 
 type Result<T> = std::result::Result<T, BadText>;
 
-/// The document that a text is.
+/// Parses a JSON document.
+///
+/// # Errors
+///
+/// Fails on a syntax error or if the document is nested too deeply.
 pub fn parse(text: &str) -> Result<Json> {
     parse_with(text, Json::object)
 }
 
-/// The same with the members of objects in the order in which they were written, even those written twice.
+/// Like [`parse`], but keeps object members in source order, including duplicates.
+///
+/// # Errors
+///
+/// Fails on a syntax error or if the document is nested too deeply.
 pub fn parse_as_written(text: &str) -> Result<Json> {
     parse_with(text, Json::Object)
 }
@@ -141,7 +149,7 @@ impl Parser<'_> {
         }
     }
 
-    /// A string behind its opening quotation mark.
+    /// Parses a string whose opening quote has been consumed.
     fn string(&mut self) -> Result<String> {
         let mut out = Vec::new();
         loop {
@@ -157,7 +165,7 @@ impl Parser<'_> {
                 _ => out.push(byte),
             }
         }
-        // What was copied came from a text, and what was made is one.
+        // Both the copied bytes and the decoded escapes are valid UTF-8.
         Ok(String::from_utf8(out).unwrap_or_default())
     }
 
@@ -220,7 +228,7 @@ impl Parser<'_> {
     fn number(&mut self) -> Result<Json> {
         let start = self.at;
         self.eat(b'-');
-        // A leading zero stands alone.
+        // A leading zero cannot be followed by more digits.
         if !self.eat(b'0') && !self.digits() {
             return self.bad("Invalid value.");
         }

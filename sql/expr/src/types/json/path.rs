@@ -1,4 +1,4 @@
-//! Paths: `$.a[0].*`, `$[1 to last]`, `$**.b`.
+//! JSON path expressions, such as `$.a[0].*`, `$[1 to last]` and `$**.b`.
 
 use super::View;
 use super::parse;
@@ -12,20 +12,21 @@ pub enum Leg {
     Cell(Index),
     Cells(Index, Index),
     AnyCell,
-    /// `**`: the value and everything in it.
+    /// `**`: the value and all its descendants.
     Anywhere,
 }
 
-/// A place in an array.
+/// An array index in a path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Index {
     FromStart(usize),
-    /// `last` is 0.
+    /// Offset from the end; `last` is 0.
     FromEnd(usize),
 }
 
 impl Index {
-    /// The place in an array of this length; it may be behind its end, and `None` is before its start.
+    /// Resolves the index for an array of this length. The result may be past the end; `None` means before
+    /// the start.
     #[must_use]
     pub fn place(self, length: usize) -> Option<usize> {
         match self {
@@ -35,7 +36,7 @@ impl Index {
     }
 }
 
-/// A path from a document's root.
+/// A JSON path from the root of a document.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Path(pub Vec<Leg>);
 
@@ -106,7 +107,7 @@ impl Parser<'_> {
 
     fn leg(&mut self) -> Option<Leg> {
         if self.eat("**") {
-            // Something must be looked for.
+            // `**` must be followed by another leg.
             return (!self.rest().trim_start().is_empty() && !self.rest().starts_with('*'))
                 .then_some(Leg::Anywhere);
         }
@@ -136,7 +137,11 @@ impl Parser<'_> {
 }
 
 impl Path {
-    /// Reads a path; the error is the place around which it is wrong.
+    /// Parses a path expression.
+    ///
+    /// # Errors
+    ///
+    /// Returns the approximate position of the syntax error.
     pub fn parse(text: &str) -> Result<Path, usize> {
         let mut parser = Parser { text, at: 0 };
         parser.skip_blanks();
@@ -153,14 +158,14 @@ impl Path {
         }
     }
 
-    /// Whether it may mean several values.
+    /// Returns true if the path has a wildcard or range and can match several values.
     #[must_use]
     pub fn is_wild(&self) -> bool {
         let is_plain = |leg: &Leg| matches!(leg, Leg::Member(_) | Leg::Cell(_));
         !self.0.iter().all(is_plain)
     }
 
-    /// What it means in a document, each value once.
+    /// Returns the values matched in `document`, without duplicates.
     #[must_use]
     pub fn find<'a>(&self, document: View<'a>) -> Vec<View<'a>> {
         let mut found: Vec<View<'a>> = Vec::new();
@@ -176,7 +181,7 @@ impl Path {
 
 fn follow<'a>(legs: &[Leg], value: View<'a>, each: &mut dyn FnMut(View<'a>)) {
     let Some((leg, rest)) = legs.split_first() else { return each(value) };
-    // What is no array is taken for one of its own value.
+    // A non-array is autowrapped as a one-element array.
     let length = if value.is_array() { value.count() } else { 1 };
     let cell = |place: usize| if value.is_array() { value.element(place) } else { Some(value) };
     match leg {

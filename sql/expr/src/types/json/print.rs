@@ -1,4 +1,4 @@
-//! A document's text, as MySQL spaces it.
+//! Formats JSON values as text, with MySQL's spacing.
 
 use std::fmt::{self, Write};
 
@@ -41,7 +41,7 @@ fn write_scalar(value: &Json, out: &mut dyn Write) -> fmt::Result {
         Json::Double(value) => {
             let text = format_f64(*value);
             out.write_str(&text)?;
-            // A double is told from an integer.
+            // Append `.0` to distinguish a double from an integer.
             if text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'-') {
                 out.write_str(".0")
             } else {
@@ -52,7 +52,7 @@ fn write_scalar(value: &Json, out: &mut dyn Write) -> fmt::Result {
     }
 }
 
-/// The text of a string, and of what is printed like one.
+/// Returns the unquoted text of a string, or of a value that is printed as a string.
 fn unquoted(value: &Json) -> String {
     match value {
         Json::String(text) => text.clone(),
@@ -67,7 +67,7 @@ fn unquoted(value: &Json) -> String {
 }
 
 impl Json {
-    /// JSON_UNQUOTE(): strings without their quotation marks.
+    /// JSON_UNQUOTE(): returns the text of the value, without quotes if it is a string.
     #[must_use]
     pub fn to_unquoted(&self) -> String {
         unquoted(self)
@@ -92,16 +92,16 @@ fn write_quoted(text: &str, out: &mut dyn Write) -> fmt::Result {
     out.write_char('"')
 }
 
-/// A text as a JSON string.
+/// Quotes and escapes `text` as a JSON string.
 #[must_use]
 pub fn quoted(text: &str) -> String {
     let mut out = String::with_capacity(text.len() + 2);
-    // A string takes whatever is written.
+    // Writing to a `String` cannot fail.
     let _ = write_quoted(text, &mut out);
     out
 }
 
-/// JSON_PRETTY(): a line for each element and member.
+/// JSON_PRETTY(): prints one element or member per line.
 #[must_use]
 pub fn pretty(value: &Json) -> String {
     let mut out = String::new();

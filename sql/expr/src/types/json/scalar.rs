@@ -1,10 +1,10 @@
-//! Scalars of documents as SQL values: stricter than CAST, a text must be a value of the type from end to end.
+//! Converts JSON scalars to SQL values. This is stricter than CAST: a string must be valid in its entirety.
 
 use super::Json;
 use crate::types::number::{self, Used};
 use crate::types::{Datum, Decimal, Time};
 
-/// An integer: [`Datum::Int`] if it fits, else [`Datum::UInt`].
+/// Converts to `Datum::Int` if the value fits, and to `Datum::UInt` otherwise.
 #[must_use]
 pub fn to_integer(value: &Json) -> Option<Datum> {
     let of_decimal = |value: Decimal| match (value.to_i64(), value.to_u64()) {
@@ -28,7 +28,7 @@ pub fn to_integer(value: &Json) -> Option<Datum> {
     }
 }
 
-/// An exact number.
+/// Converts to a decimal.
 #[must_use]
 pub fn to_decimal(value: &Json) -> Option<Decimal> {
     match value {
@@ -45,7 +45,7 @@ pub fn to_decimal(value: &Json) -> Option<Decimal> {
     }
 }
 
-/// A DOUBLE; an empty text is 0.
+/// Converts to a double. An empty string is 0.
 #[must_use]
 pub fn to_double(value: &Json) -> Option<f64> {
     match value {
@@ -59,7 +59,7 @@ pub fn to_double(value: &Json) -> Option<f64> {
     }
 }
 
-/// The point in time that a temporal value has.
+/// Returns the value of a JSON date or datetime.
 #[must_use]
 pub fn to_time(value: &Json) -> Option<Time> {
     match value {

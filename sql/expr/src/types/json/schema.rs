@@ -1,7 +1,8 @@
-//! JSON Schema, draft 4, as MySQL understands it: [`Schema::new`] looks whether a schema can be used, [`Schema::check`] judges documents.
+//! JSON Schema (draft 4) validation as implemented by MySQL. [`JsonSchema::new`] compiles a schema, and
+//! [`JsonSchema::validate`] validates documents.
 //!
-//! Keywords with values of a wrong type are ignored, and so are regular expressions that are none. References stay within the schema and
-//! may not lead back to themselves, which bounds how deep a check goes.
+//! Keywords with values of the wrong type are ignored, as are invalid regular expressions. References must be
+//! local and acyclic, which bounds the recursion depth of validation.
 
 use std::collections::{HashMap, HashSet};
 
@@ -9,28 +10,28 @@ use pcre2::bytes::Regex;
 
 use super::{Json, sort_key};
 
-/// Levels of a schema, those behind its references included.
+/// Maximum depth of a schema, including referenced subschemas.
 const LEVELS_MAX: usize = 500;
 
-/// Why a schema cannot be used.
+/// The reason that a schema is rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BadSchema {
-    /// It refers to another document.
+    /// The schema references an external document.
     Reference,
-    /// It refers to itself, or is too deep.
+    /// The schema is recursive or nested too deeply.
     TooDeep,
 }
 
-/// The first requirement that a document does not meet.
+/// The first schema requirement that a document violates.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Failure {
     pub keyword: &'static str,
-    /// Places as fragments of a URI: `#/properties/a`.
+    /// Location in the schema, as a URI fragment such as `#/properties/a`. `document` has the same form.
     pub schema: String,
     pub document: String,
 }
 
-/// A schema that can be used.
+/// A compiled JSON Schema.
 #[derive(Debug)]
 pub struct Schema {
     document: Json,
@@ -39,7 +40,7 @@ pub struct Schema {
 
 type Members = [(String, Json)];
 
-/// The first member of a name: a schema keeps what is written twice.
+/// Returns the first member with this name. A schema may contain duplicate names.
 fn get<'j>(members: &'j Members, name: &str) -> Option<&'j Json> {
     members.iter().find(|(known, _)| known == name).map(|(_, value)| value)
 }
@@ -62,7 +63,7 @@ fn is_true(members: &Members, name: &str) -> bool {
     get(members, name) == Some(&Json::Bool(true))
 }
 
-/// A length or a number of things.
+/// Returns the value of a keyword that is a length or a count.
 fn count(members: &Members, name: &str) -> Option<u64> {
     match get(members, name)? {
         Json::Int(value) => u64::try_from(*value).ok(),
@@ -71,7 +72,7 @@ fn count(members: &Members, name: &str) -> Option<u64> {
     }
 }
 
-/// What `$ref` says, if it is one.
+/// Returns the target of `$ref`, if present.
 fn reference(members: &Members) -> Option<&str> {
     match get(members, "$ref")? {
         Json::String(text) if !text.is_empty() => Some(text),
@@ -79,7 +80,7 @@ fn reference(members: &Members) -> Option<&str> {
     }
 }
 
-/// The steps of a pointer, which is the fragment of a URI; `None` if it is malformed.
+/// Parses a JSON Pointer in URI fragment form. Returns `None` if it is malformed.
 fn steps(pointer: &str) -> Option<Vec<String>> {
     let mut bytes = Vec::with_capacity(pointer.len());
     let mut rest = pointer.strip_prefix('#')?.as_bytes();
@@ -99,7 +100,7 @@ fn steps(pointer: &str) -> Option<Vec<String>> {
     before.is_empty().then(|| steps.map(|step| step.replace("~1", "/").replace("~0", "~")).collect())
 }
 
-/// A place in the schema or in the document, written out only when something fails there.
+/// A location in the schema or the document. It is formatted only when validation fails.
 #[derive(Clone, Copy)]
 enum Place<'a> {
     Root,
@@ -138,7 +139,11 @@ impl std::fmt::Display for Place<'_> {
 }
 
 impl Schema {
-    /// A schema whose references can be followed; `document` keeps its members as they were written.
+    /// Compiles a schema. `document` must have its members in source order.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the schema has a remote reference, is recursive or is nested too deeply.
     pub fn new(document: Json) -> Result<Schema, BadSchema> {
         let mut schema = Schema { document, patterns: HashMap::new() };
         let mut patterns = HashMap::new();
@@ -147,7 +152,8 @@ impl Schema {
         Ok(schema)
     }
 
-    /// How deep a part of the schema is. `known` has the levels behind references, and nothing for those that are being followed.
+    /// Returns the depth of a subschema and compiles its patterns. `ref_depths` caches the depth of each
+    /// reference target, with `None` for targets being visited.
     fn levels<'s>(
         &'s self,
         part: &'s Json,
@@ -214,7 +220,11 @@ impl Schema {
         })
     }
 
-    /// Judges a document, whose members are looked at in their order.
+    /// Validates a document, visiting its members in order.
+    ///
+    /// # Errors
+    ///
+    /// Returns the first violated requirement.
     pub fn check(&self, document: &Json) -> Result<(), Failure> {
         self.check_by(&self.document, Place::Root, document, Place::Root)
     }
@@ -246,7 +256,7 @@ impl Schema {
             Json::Int(_) | Json::UInt(_) | Json::Double(_) | Json::Decimal(_) => {
                 broken_by_number(schema, value)
             }
-            // All others are texts in a document's text.
+            // All remaining types are represented as JSON strings.
             other => {
                 let text = other.to_unquoted();
                 let outside = bounds(schema, "minLength", "maxLength", text.chars().count() as u64);
@@ -264,12 +274,12 @@ impl Schema {
         }
     }
 
-    /// Whether the text matches; `None` for what is no regular expression.
+    /// Returns whether `text` matches, or `None` if the pattern is not a valid regular expression.
     fn matches(&self, pattern: &str, text: &str) -> Option<bool> {
         self.patterns.get(pattern)?.is_match(text.as_bytes()).ok()
     }
 
-    /// What goes for values of every type.
+    /// Checks the keywords that apply to values of any type and returns the first one violated.
     fn broken_by_all(
         &self,
         schema: &Members,
@@ -332,7 +342,7 @@ impl Schema {
             }
             let by_pattern = by_pattern.all(|(_, part)| self.check_by(part, Place::Root, value, at).is_ok());
             let by_other = other.map(|(part, by)| self.check_by(part, by, value, at).is_ok());
-            // What is said of additional members is another way to be right.
+            // Matching `additionalProperties` is an alternative to matching the patterns.
             let is_right = match by_other {
                 Some(by_other) if !is_named => by_pattern || by_other,
                 by_other => by_pattern && by_other.unwrap_or(true),
@@ -425,7 +435,7 @@ fn has_type(schema: &Members, value: &Json) -> bool {
     }
 }
 
-/// The keyword whose bound a size exceeds.
+/// Returns the keyword whose bound `size` violates, if any.
 fn bounds(schema: &Members, min: &'static str, max: &'static str, size: u64) -> Option<&'static str> {
     if count(schema, min).is_some_and(|min| size < min) {
         return Some(min);
@@ -482,7 +492,7 @@ fn broken_by_number(schema: &Members, value: &Json) -> Option<&'static str> {
     (!is_multiple).then_some("multipleOf")
 }
 
-/// Equal for equal values: the order of members does not matter, nor does the type of a number.
+/// Returns an equality key that ignores member order and the types of numbers.
 fn key(value: &Json) -> Vec<u8> {
     fn ordered(value: &Json) -> Json {
         match value {

@@ -1,17 +1,18 @@
-//! How many bytes MySQL stores a document in: JSON_STORAGE_SIZE(). Source: its `json_binary.h`.
+//! Computes the size of a document in MySQL's binary JSON format, for JSON_STORAGE_SIZE(). Source: MySQL's
+//! `json_binary.h`.
 
 use super::Json;
 
-/// Bytes of a container beyond which its offsets have 4 bytes instead of 2.
+/// Maximum size of a container with 2-byte offsets. Larger ones use 4-byte offsets.
 const SMALL_BYTES_MAX: usize = 0xFFFF;
 
-/// A tag and the value.
+/// Returns the size of the type tag plus the value.
 #[must_use]
 pub fn stored(value: &Json) -> usize {
     1 + body(value)
 }
 
-/// A length in groups of seven bits, and what has that length.
+/// Returns the size of `length` bytes of data plus their variable-length (7 bits per byte) prefix.
 fn text(length: usize) -> usize {
     let groups = (usize::BITS - length.leading_zeros()).div_ceil(7).max(1);
     groups as usize + length
@@ -26,7 +27,7 @@ fn integer(fits: [bool; 2]) -> usize {
 }
 
 fn body(value: &Json) -> usize {
-    // Digits take 4 bytes for nine, and less for the rest.
+    // Nine decimal digits take 4 bytes, and the remaining digits take fewer.
     let digits = |count: usize| count / 9 * 4 + [0, 1, 1, 2, 2, 3, 3, 4, 4][count % 9];
     match value {
         Json::Null | Json::Bool(_) => 1,
@@ -51,7 +52,7 @@ fn body(value: &Json) -> usize {
 
 fn container<'j>(values: impl Iterator<Item = &'j Json> + Clone, names: usize, members: usize) -> usize {
     let sized = |offset: usize| {
-        // Small values stand in the table itself.
+        // Small values are inlined in the offset table.
         let beside = |value: &&Json| match value {
             Json::Null | Json::Bool(_) => false,
             Json::Int(_) | Json::UInt(_) => body(value) > offset,

@@ -1,4 +1,4 @@
-//! TIME: a signed span of up to 838 hours, in microseconds.
+//! The TIME type: a signed duration of up to 838 hours, in microseconds.
 
 use std::fmt::Write as _;
 
@@ -10,7 +10,7 @@ pub const DURATION_MICROS_MAX: i64 = (838 * 3600 + 59 * 60 + 59) * 1_000_000;
 pub struct Duration(pub i64);
 
 impl Duration {
-    /// From its parts; `None` above 838:59:59.
+    /// Builds a TIME from its parts. Returns `None` above 838:59:59.
     #[must_use]
     pub fn from_parts(
         negative: bool,
@@ -53,7 +53,7 @@ impl Duration {
         (self.0.unsigned_abs() % 1_000_000) as u32
     }
 
-    /// Cut to the TIME range; `false` when it was cut.
+    /// Clamps to the TIME range. The flag is false if the value was out of range.
     #[must_use]
     pub fn clamp(self) -> (Duration, bool) {
         let clamped = self.0.clamp(-DURATION_MICROS_MAX, DURATION_MICROS_MAX);
@@ -68,7 +68,7 @@ impl Duration {
         Duration((self.0 + half) / unit * unit).clamp().0
     }
 
-    /// Cut to `fsp` fractional digits.
+    /// Truncates to `fsp` fractional digits.
     #[must_use]
     pub fn truncate(self, fsp: u8) -> Duration {
         let unit = 10i64.pow(6 - u32::from(fsp.min(6)));
@@ -96,7 +96,7 @@ impl Duration {
     }
 }
 
-/// Appends `.ffffff` cut to `fsp` digits; nothing when fsp is 0.
+/// Appends `.ffffff` truncated to `fsp` digits, or nothing if `fsp` is 0.
 pub(crate) fn push_fraction(out: &mut String, micros: u32, fsp: u8) {
     if fsp > 0 {
         let fsp = usize::from(fsp.min(6));

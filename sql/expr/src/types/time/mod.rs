@@ -1,6 +1,7 @@
-//! DATE, DATETIME and TIMESTAMP: one packed 64-bit number whose order is the order of time.
+//! DATE, DATETIME and TIMESTAMP values, packed into 64 bits so that numeric order is chronological order.
 //!
-//! `(((year*13 + month) << 5 | day) << 17 | hour << 12 | minute << 6 | second) << 24 | micros`; the zero date is 0.
+//! The layout is `(((year*13 + month) << 5 | day) << 17 | hour << 12 | minute << 6 | second) << 24 | micros`.
+//! The zero date is 0.
 
 pub mod duration;
 pub mod parse;
@@ -10,11 +11,11 @@ use std::fmt::Write as _;
 
 use self::duration::{Duration, push_fraction};
 
-/// A packed point in calendar time, without zone.
+/// A packed date and time without a time zone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Time(pub u64);
 
-/// Which of the three calendar types.
+/// The three date types.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum TimeKind {
     Date,
@@ -22,7 +23,7 @@ pub enum TimeKind {
     Timestamp,
 }
 
-/// The fields of a calendar time; any of them may be 0 where sql_mode allows it.
+/// The fields of a date and time. Any of them may be 0 if `sql_mode` allows it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, PartialOrd, Ord)]
 pub struct Parts {
     pub year: u32,
@@ -35,7 +36,7 @@ pub struct Parts {
 }
 
 impl Parts {
-    /// The packed form.
+    /// Packs the fields into a [`Time`].
     #[must_use]
     pub fn pack(&self) -> Time {
         let ym = u64::from(self.year) * 13 + u64::from(self.month);
@@ -44,7 +45,7 @@ impl Parts {
         Time((date << 17 | clock) << 24 | u64::from(self.micros))
     }
 
-    /// Is it a day of the calendar (month and day not 0) and a time of day?
+    /// Returns true for a real calendar date, with a nonzero month and day, and a valid time of day.
     #[must_use]
     pub fn is_valid(&self) -> bool {
         self.month >= 1
@@ -54,21 +55,21 @@ impl Parts {
             && self.clock_is_valid()
     }
 
-    /// Are hour, minute and second in their ranges?
+    /// Returns true if the time of day is valid.
     #[must_use]
     pub fn clock_is_valid(&self) -> bool {
         self.hour < 24 && self.minute < 60 && self.second < 60 && self.micros < 1_000_000
     }
 }
 
-/// Is it a leap year of the Gregorian calendar?
+/// Returns true for a leap year of the Gregorian calendar.
 #[must_use]
 pub fn is_leap(year: u32) -> bool {
-    // Year 0 stands before the calendar: it is a common year.
+    // As in MySQL, year 0 is not a leap year.
     year != 0 && year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400))
 }
 
-/// Days of a month (1 to 12).
+/// Returns the number of days in a month (1 to 12).
 #[must_use]
 pub fn days_in_month(year: u32, month: u32) -> u32 {
     match month {
@@ -79,7 +80,7 @@ pub fn days_in_month(year: u32, month: u32) -> u32 {
     }
 }
 
-/// Day number counted from year 0, as TO_DAYS counts; month and day may be 0.
+/// Returns the day number since year 0, as TO_DAYS does. The month and day may be 0.
 #[must_use]
 pub fn day_number(year: u32, month: u32, day: u32) -> i64 {
     if year == 0 && month == 0 {
@@ -96,7 +97,7 @@ pub fn day_number(year: u32, month: u32, day: u32) -> i64 {
     days + y / 4 - leap
 }
 
-/// The date of a day number; 0000-00-00 outside 0000-01-01 … 9999-12-31.
+/// Converts a day number to a date. Returns 0000-00-00 outside the range 0000-01-01 to 9999-12-31.
 #[must_use]
 pub fn date_of_day_number(number: i64) -> (u32, u32, u32) {
     if !(1..=3_652_424).contains(&number) {
@@ -149,7 +150,7 @@ impl Time {
         Parts { year, month, day, hour, minute, second, micros }.pack()
     }
 
-    /// The fields.
+    /// Unpacks the fields.
     #[must_use]
     pub fn parts(self) -> Parts {
         Parts {
@@ -198,19 +199,19 @@ impl Time {
         (self.0 & 0xFF_FFFF) as u32
     }
 
-    /// 0000-00-00, whatever the time of day.
+    /// Returns true if the date is 0000-00-00, regardless of the time of day.
     #[must_use]
     pub fn is_zero_date(self) -> bool {
         self.0 >> 41 == 0
     }
 
-    /// Is the month or the day 0?
+    /// Returns true if the month or the day is 0.
     #[must_use]
     pub fn has_zero_in_date(self) -> bool {
         self.month() == 0 || self.day() == 0
     }
 
-    /// The same day at midnight.
+    /// Returns midnight of this day.
     #[must_use]
     pub fn to_date(self) -> Time {
         Time(self.0 >> 41 << 41)
@@ -224,7 +225,7 @@ impl Time {
         Duration(seconds * 1_000_000 + i64::from(self.micros()))
     }
 
-    /// Day number as TO_DAYS gives it.
+    /// Returns the day number, as TO_DAYS does.
     #[must_use]
     pub fn day_number(self) -> i64 {
         day_number(self.year(), self.month(), self.day())
@@ -236,7 +237,7 @@ impl Time {
         self.day_number() * 86_400_000_000 + self.time_of_day().0
     }
 
-    /// From microseconds since day number 0; `None` outside the years 0 to 9999.
+    /// Converts from microseconds since day number 0. Returns `None` outside the years 0 to 9999.
     #[must_use]
     pub fn from_micros(micros: i64) -> Option<Time> {
         let (day, rest) = (micros.div_euclid(86_400_000_000), micros.rem_euclid(86_400_000_000));
@@ -249,13 +250,13 @@ impl Time {
         Some(Time::datetime(year, month, date, seconds / 3600, seconds / 60 % 60, seconds % 60, micros))
     }
 
-    /// Moves by a number of microseconds.
+    /// Adds microseconds. Returns `None` if the result is out of range.
     #[must_use]
     pub fn add_micros(self, micros: i64) -> Option<Time> {
         Time::from_micros(self.to_micros().checked_add(micros)?)
     }
 
-    /// Rounded to `fsp` fractional digits; `None` when this passes the year 9999.
+    /// Rounds to `fsp` fractional digits. Returns `None` if the result is past the year 9999.
     #[must_use]
     pub fn round(self, fsp: u8) -> Option<Time> {
         let unit = 10u32.pow(6 - u32::from(fsp.min(6)));
@@ -273,7 +274,7 @@ impl Time {
         base.add_micros(1_000_000)
     }
 
-    /// Cut to `fsp` fractional digits.
+    /// Truncates to `fsp` fractional digits.
     #[must_use]
     pub fn truncate(self, fsp: u8) -> Time {
         let unit = 10u32.pow(6 - u32::from(fsp.min(6)));

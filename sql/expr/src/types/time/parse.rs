@@ -1,10 +1,10 @@
-//! MySQL's lenient reading of dates and times, from text and from numbers.
+//! MySQL's lenient parsing of dates and times from strings and numbers.
 
 use super::duration::{DURATION_MICROS_MAX, Duration};
 use super::{Parts, Time, days_in_month};
 use crate::sql_mode::SqlMode;
 
-/// What zeros and impossible days are let through.
+/// Rules for accepting zero dates, zero date parts and invalid days.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DateRules {
     pub no_zero_date: bool,
@@ -13,7 +13,7 @@ pub struct DateRules {
 }
 
 impl DateRules {
-    /// As sql_mode says.
+    /// Returns the rules implied by `sql_mode`.
     #[must_use]
     pub fn of(mode: SqlMode) -> DateRules {
         DateRules {
@@ -23,13 +23,13 @@ impl DateRules {
         }
     }
 
-    /// Zeros are fine: what functions such as MONTH() read.
+    /// Returns rules that allow zero parts, as used by functions such as MONTH().
     #[must_use]
     pub const fn fuzzy() -> DateRules {
         DateRules { no_zero_date: false, no_zero_in_date: false, allow_invalid: false }
     }
 
-    /// Is the date acceptable?
+    /// Returns true if the date is valid under these rules.
     #[must_use]
     pub fn accept(&self, parts: &Parts) -> bool {
         let is_zero = parts.year == 0 && parts.month == 0 && parts.day == 0;
@@ -44,18 +44,18 @@ impl DateRules {
     }
 }
 
-/// A sign between the parts of a date that goes out of use.
+/// A deprecated delimiter between the parts of a date.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OddDelimiter {
     pub sign: char,
-    /// Its place in the text, from 0.
+    /// 0-based position in the string.
     pub position: usize,
-    /// What should stand there; nothing, if it is one too many.
+    /// The standard delimiter, or `None` if this one is superfluous.
     pub standard: Option<char>,
 }
 
 impl OddDelimiter {
-    /// MySQL's warning: number and text.
+    /// Returns the code and message of MySQL's deprecation warning.
     #[must_use]
     pub fn warning(self, value: &str, row: u64) -> (u16, String) {
         let OddDelimiter { sign, position, standard } = self;
@@ -68,26 +68,26 @@ impl OddDelimiter {
     }
 }
 
-/// A date or time read from text.
+/// A date or datetime parsed from a string.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ParsedTime {
     pub parts: Parts,
     /// The seventh fractional digit, for rounding.
     pub seventh_digit: u32,
-    /// Fractional digits that were written (up to 6).
+    /// Number of fractional digits in the input (at most 6).
     pub fsp: u8,
-    /// There was more text than a time.
+    /// The input had trailing garbage.
     pub truncated: bool,
-    /// A time of day was written.
+    /// The input had a time of day.
     pub has_time: bool,
-    /// Seconds east of UTC, when an offset was written.
+    /// Time zone offset in seconds east of UTC, if the input had one.
     pub offset: Option<i32>,
-    /// The first sign that goes out of use.
+    /// The first deprecated delimiter.
     pub odd: Option<OddDelimiter>,
 }
 
 impl ParsedTime {
-    /// The time rounded to `fsp` digits; `None` beyond the year 9999.
+    /// Rounds or truncates to `fsp` digits. Returns `None` past the year 9999.
     #[must_use]
     pub fn round(&self, fsp: u8, truncate: bool) -> Option<Time> {
         let time = self.parts.pack();
@@ -117,7 +117,7 @@ fn is_space(byte: u8) -> bool {
     matches!(byte, b' ' | b'\t' | b'\n' | b'\r' | 0x0B | 0x0C)
 }
 
-/// `+hh:mm` at the end of a text, in seconds.
+/// Parses a trailing `+hh:mm` offset, in seconds.
 fn parse_offset(bytes: &[u8]) -> Option<i32> {
     let [sign @ (b'+' | b'-'), h1, h2, b':', m1, m2] = bytes else { return None };
     let number = |a: u8, b: u8| Some((digit(Some(&a))? * 10 + digit(Some(&b))?) as i32);
@@ -138,7 +138,7 @@ struct Fields {
     odd: Option<OddDelimiter>,
 }
 
-/// Cuts the text into year, month … microseconds.
+/// Splits a string into its fields, from year to microseconds.
 fn scan_fields(bytes: &[u8], internal: bool, year_length: usize) -> Option<Fields> {
     let mut f = Fields { values: [0; 7], lengths: [0; 7], count: 0, end: 0, offset: None, odd: None };
     let mut width = year_length;
@@ -208,7 +208,8 @@ fn scan_fields(bytes: &[u8], internal: bool, year_length: usize) -> Option<Field
     Some(f)
 }
 
-/// Reads a DATE or DATETIME in any form MySQL knows. `None`: not a date, or one that `rules` refuse.
+/// Parses a DATE or DATETIME in any format that MySQL accepts. Returns `None` if it is malformed or rejected
+/// by `rules`.
 #[must_use]
 pub fn parse_datetime(text: &str, rules: DateRules) -> Option<ParsedTime> {
     let bytes = text.trim_start_matches([' ', '\t', '\n', '\r']).as_bytes();
@@ -250,7 +251,7 @@ pub fn parse_datetime(text: &str, rules: DateRules) -> Option<ParsedTime> {
     Some(ParsedTime { parts, seventh_digit, fsp, truncated, has_time: f.count > 3, offset, odd })
 }
 
-/// A date given as a number: YYMMDD, YYYYMMDD, YYMMDDhhmmss or YYYYMMDDhhmmss.
+/// Parses a date given as a number: YYMMDD, YYYYMMDD, YYMMDDhhmmss or YYYYMMDDhhmmss.
 #[must_use]
 pub fn datetime_of_number(number: i64, rules: DateRules) -> Option<ParsedTime> {
     const DAY_END: i64 = 1_231_235_959;
@@ -280,21 +281,21 @@ pub fn datetime_of_number(number: i64, rules: DateRules) -> Option<ParsedTime> {
     ok.then_some(ParsedTime { parts, seventh_digit, fsp, truncated, has_time, offset: None, odd: None })
 }
 
-/// A TIME read from text.
+/// A TIME parsed from a string.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ParsedDuration {
     pub value: Duration,
     pub seventh_digit: u32,
-    /// Fractional digits that were written (up to 6).
+    /// Number of fractional digits in the input (at most 6).
     pub fsp: u8,
-    /// There was more text than a time.
+    /// The input had trailing garbage.
     pub truncated: bool,
-    /// It was beyond 838:59:59 and cut to it.
+    /// The value exceeded 838:59:59 and was clamped.
     pub out_of_range: bool,
 }
 
 impl ParsedDuration {
-    /// Rounded to `fsp` digits.
+    /// Rounds or truncates to `fsp` digits.
     #[must_use]
     pub fn round(&self, fsp: u8, truncate: bool) -> Duration {
         if truncate {
@@ -316,14 +317,15 @@ fn number_at(bytes: &[u8], at: &mut usize) -> u64 {
     value
 }
 
-/// Reads a TIME: `[D ]hh:mm:ss.ffffff`, `hh:mm`, `hhmmss`, `ss`, or the time of a full datetime. `None`: not a time.
+/// Parses a TIME: `[D ]hh:mm:ss.ffffff`, `hh:mm`, `hhmmss`, `ss`, or the time part of a datetime. Returns
+/// `None` if it is malformed.
 #[must_use]
 pub fn parse_duration(text: &str) -> Option<ParsedDuration> {
     let trimmed = text.trim_start_matches([' ', '\t', '\n', '\r']);
     let (negative, body) = trimmed.strip_prefix('-').map_or((false, trimmed), |rest| (true, rest));
     let bytes = body.as_bytes();
     digit(bytes.first()).or_else(|| digit(bytes.get(1)).filter(|_| bytes[0] == b'.'))?;
-    // A full date and time: with a blank between the two, or all in digits.
+    // A full datetime has a space between the date and the time, or consists only of digits.
     let digits = bytes.iter().take_while(|b| b.is_ascii_digit()).count();
     let is_full = body.contains(' ') || digits >= 12 || (digits == 8 && bytes.get(8) == Some(&b'T'));
     if bytes.len() >= 12
@@ -363,7 +365,7 @@ pub fn parse_duration(text: &str) -> Option<ParsedDuration> {
     Some(ParsedDuration { value, seventh_digit, fsp: fsp.min(6) as u8, truncated, out_of_range })
 }
 
-/// Days, hours, minutes and seconds at the front of a TIME text.
+/// Parses the days, hours, minutes and seconds at the start of a TIME string.
 fn clock_fields(bytes: &[u8], at: &mut usize) -> [u64; 4] {
     let first = number_at(bytes, at);
     let after_first = *at;
@@ -392,7 +394,7 @@ fn clock_fields(bytes: &[u8], at: &mut usize) -> [u64; 4] {
     fields
 }
 
-/// A TIME given as a number: hhmmss. `None`: minutes or seconds above 59.
+/// Parses a TIME given as the number hhmmss. Returns `None` if the minutes or seconds exceed 59.
 #[must_use]
 pub fn duration_of_number(number: i64) -> Option<ParsedDuration> {
     let magnitude = number.unsigned_abs();

@@ -1,4 +1,5 @@
-//! Time zones: 'SYSTEM', '+05:30' and names of the tz database; between UTC and a zone's calendar time.
+//! Time zones (`SYSTEM`, offsets such as `+05:30`, and tz database names) and conversion between UTC and
+//! local time.
 
 use std::sync::OnceLock;
 
@@ -9,10 +10,10 @@ use crate::error::{Error, Result};
 
 /// Day number of 1970-01-01.
 const EPOCH_DAY: i64 = 719_528;
-/// The largest Unix time that UNIX_TIMESTAMP and FROM_UNIXTIME know: 3001-01-18 23:59:59 UTC.
+/// Largest Unix time supported by UNIX_TIMESTAMP and FROM_UNIXTIME: 3001-01-18 23:59:59 UTC.
 pub const UNIX_SECONDS_MAX: i64 = 32_536_771_199;
 
-/// A zone.
+/// A time zone.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TimeZone {
     name: String,
@@ -27,7 +28,7 @@ enum Kind {
     System,
 }
 
-/// The tz database's name of the operating system's zone, if it has one that we know.
+/// Returns the tz database name of the operating system's time zone, if it is recognized.
 fn system_zone_name() -> Option<String> {
     static NAME: OnceLock<Option<String>> = OnceLock::new();
     let find = || {
@@ -44,13 +45,17 @@ impl TimeZone {
         TimeZone { name: "+00:00".into(), kind: Kind::Fixed(0) }
     }
 
-    /// The operating system's zone.
+    /// Returns the operating system's time zone.
     #[must_use]
     pub fn system() -> TimeZone {
         TimeZone { name: "SYSTEM".into(), kind: Kind::System }
     }
 
-    /// 'SYSTEM', an offset from '-13:59' to '+14:00', or a name.
+    /// Parses `SYSTEM`, an offset from `-13:59` to `+14:00`, or a tz database name.
+    ///
+    /// # Errors
+    ///
+    /// Returns `UnknownTimeZone` for anything else.
     pub fn parse(name: &str) -> Result<TimeZone> {
         let unknown = || Error::UnknownTimeZone { name: name.to_string() };
         if name.eq_ignore_ascii_case("SYSTEM") {
@@ -77,13 +82,14 @@ impl TimeZone {
         Ok(TimeZone { name: tz.name().to_string(), kind: Kind::Named(*tz) })
     }
 
-    /// The name, as `@@time_zone` shows it.
+    /// Returns the name shown by `@@time_zone`.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// A name by which another machine finds the same zone: that of the operating system's zone is looked up.
+    /// Returns a name that denotes the same zone on another machine. `SYSTEM` is resolved to its tz database
+    /// name.
     #[must_use]
     pub fn portable_name(&self) -> String {
         match &self.kind {
@@ -92,7 +98,7 @@ impl TimeZone {
         }
     }
 
-    /// Seconds east of UTC at a UTC time.
+    /// Returns the UTC offset in seconds at a Unix time.
     #[must_use]
     pub fn offset_at(&self, unix_seconds: i64) -> i32 {
         let utc = || chrono::DateTime::from_timestamp(unix_seconds, 0).unwrap_or_default().naive_utc();
@@ -103,15 +109,15 @@ impl TimeZone {
         }
     }
 
-    /// Calendar time in the zone of microseconds since 1970 UTC; `None` outside the calendar.
+    /// Converts microseconds since the Unix epoch to local time. Returns `None` if out of range.
     #[must_use]
     pub fn from_unix_micros(&self, micros: i64) -> Option<Time> {
         let offset = i64::from(self.offset_at(micros.div_euclid(1_000_000)));
         Time::from_micros(micros.checked_add((EPOCH_DAY * 86_400 + offset) * 1_000_000)?)
     }
 
-    /// Microseconds since 1970 UTC of a calendar time in the zone. In a gap (clocks moved forward) it is the end of the gap, as in
-    /// MySQL; of two possible times the earlier.
+    /// Converts a local time to microseconds since the Unix epoch. As in MySQL, a time in a DST gap maps to
+    /// the end of the gap, and an ambiguous time maps to the earlier instant.
     #[must_use]
     pub fn to_unix_micros(&self, time: Time) -> i64 {
         let local_micros = time.to_micros() - EPOCH_DAY * 86_400_000_000;
@@ -122,7 +128,7 @@ impl TimeZone {
         }
     }
 
-    /// From a time in UTC to the same moment in the zone. The zero date stays as it is.
+    /// Converts UTC to local time. Dates with zero parts are unchanged.
     #[must_use]
     pub fn utc_to_local(&self, utc: Time) -> Time {
         if utc.has_zero_in_date() || matches!(self.kind, Kind::Fixed(0)) {
@@ -132,7 +138,7 @@ impl TimeZone {
         self.from_unix_micros(micros).unwrap_or(utc)
     }
 
-    /// From a time in the zone to the same moment in UTC. The zero date stays as it is.
+    /// Converts local time to UTC. Dates with zero parts are unchanged.
     #[must_use]
     pub fn local_to_utc(&self, local: Time) -> Time {
         if local.has_zero_in_date() || matches!(self.kind, Kind::Fixed(0)) {
@@ -148,7 +154,7 @@ fn local_to_utc<Z: chrono::TimeZone>(zone: &Z, local_micros: i64) -> i64 {
     };
     let offset_of = |at: &NaiveDateTime| match zone.offset_from_local_datetime(at) {
         chrono::LocalResult::Single(o) => Some(o.fix().local_minus_utc()),
-        // The earlier of two moments is the one with the larger offset.
+        // The earlier instant is the one with the larger offset.
         chrono::LocalResult::Ambiguous(a, b) => {
             Some(a.fix().local_minus_utc().max(b.fix().local_minus_utc()))
         }
@@ -157,7 +163,7 @@ fn local_to_utc<Z: chrono::TimeZone>(zone: &Z, local_micros: i64) -> i64 {
     if let Some(offset) = offset_of(&local) {
         return local_micros - i64::from(offset) * 1_000_000;
     }
-    // In the gap: the moment at which it ends, which is when the clock showed its begin.
+    // The time is in a DST gap. Find the transition instant by binary search.
     let mut seconds = local_micros.div_euclid(1_000_000);
     let before = zone.offset_from_utc_datetime(&(local - chrono::Duration::days(1))).fix().local_minus_utc();
     seconds -= i64::from(before);
@@ -174,7 +180,7 @@ fn local_to_utc<Z: chrono::TimeZone>(zone: &Z, local_micros: i64) -> i64 {
     high * 1_000_000
 }
 
-/// The chrono date of a day number, for what chrono computes better (ISO weeks are ours).
+/// Converts a day number to a `chrono` date.
 #[must_use]
 pub fn naive_date(day: i64) -> Option<NaiveDate> {
     let (y, m, d) = date_of_day_number(day);

@@ -1,4 +1,4 @@
-//! Function calls, casts and windows. MySQL makes one function of several that mean the same.
+//! Canonical printing of function calls, casts and windows. As in MySQL, synonyms print as one function.
 
 use std::fmt::Write;
 
@@ -8,7 +8,7 @@ use crate::ast::{
     TrimSide, TypeName, Window,
 };
 
-/// Functions with another name in canonical texts.
+/// Function synonyms and their canonical names.
 const OTHER_NAMES: &[(&str, &str)] = &[
     ("current_date", "curdate"),
     ("current_time", "curtime"),
@@ -34,7 +34,7 @@ const OTHER_NAMES: &[(&str, &str)] = &[
 ];
 
 impl Printer<'_> {
-    /// The forms that are functions with a syntax of their own.
+    /// Prints a function call, including functions with special syntax.
     pub(super) fn call(&self, expr: &Expr) -> Option<String> {
         Some(match expr {
             Expr::Function(function) => self.function(function)?,
@@ -87,12 +87,12 @@ impl Printer<'_> {
         })
     }
 
-    /// A text as a literal.
+    /// Prints `text` as a string literal.
     pub(super) fn text(&self, text: &str) -> String {
         self.literal(&Literal::str(text))
     }
 
-    /// ` default … on empty`; nothing for NULL.
+    /// Prints an `ON EMPTY` or `ON ERROR` clause; the default, NULL, prints nothing.
     pub(super) fn otherwise(&self, otherwise: &JsonOtherwise, on: &str) -> Option<String> {
         Some(match otherwise {
             JsonOtherwise::Null => String::new(),
@@ -142,7 +142,7 @@ impl Printer<'_> {
         Some(text)
     }
 
-    /// Functions that are written as another expression; `None` for the others.
+    /// Prints a function that MySQL rewrites to another expression. Returns `None` for all other functions.
     fn other_form(&self, name: &str, function: &Function) -> Option<Option<String>> {
         let args = &function.args[..];
         let digits = match self.names {
@@ -198,7 +198,7 @@ impl Printer<'_> {
         })
     }
 
-    /// ORDER BY and SEPARATOR of GROUP_CONCAT.
+    /// Appends the ORDER BY and SEPARATOR clauses of GROUP_CONCAT.
     fn concatenation(&self, function: &Function, text: &mut String) -> Option<()> {
         for (place, key) in function.order_by.iter().enumerate() {
             let before = if place == 0 { " order by " } else { "," };
@@ -252,7 +252,7 @@ impl Printer<'_> {
         Some(format!("{unit} BETWEEN {} AND {}", bound(&frame.start)?, bound(&frame.end)?))
     }
 
-    /// The type in CAST; `charset`: whether texts say theirs.
+    /// Prints the target type of CAST. If `charset` is true, string types always include their character set.
     fn cast_type(&self, ty: &DataType, charset: bool) -> Option<String> {
         let length = ty.length.map(|length| format!("({length})")).unwrap_or_default();
         Some(match ty.name {
@@ -279,7 +279,7 @@ impl Printer<'_> {
         })
     }
 
-    /// The type of a column of JSON_TABLE.
+    /// Prints the type of a JSON_TABLE column.
     pub(super) fn column_type(&self, ty: &DataType) -> Option<String> {
         let name = match ty.name {
             TypeName::TinyInt | TypeName::Bool => "tinyint",

@@ -1,5 +1,8 @@
-//! Expressions and queries in MySQL's canonical words, which SHOW CREATE TABLE and SHOW CREATE VIEW show: names quoted, every
-//! operation in parentheses, negations carried to the comparisons. What it gives parses to the same meaning again.
+//! Prints expressions and queries in MySQL's canonical form, as shown by SHOW CREATE TABLE and SHOW CREATE
+//! VIEW.
+//!
+//! Names are quoted, every operation is parenthesized and negations are pushed down to the comparisons. The
+//! output parses back to an equivalent tree.
 
 mod call;
 mod query;
@@ -10,7 +13,7 @@ use super::{
     BinaryOp, ColumnName, Expr, Ident, Literal, Meaning, Meanings, Query, TemporalKind, Truth, UnaryOp,
 };
 
-/// Functions whose value is a truth value.
+/// Functions that return a boolean.
 const TRUTH_FUNCTIONS: [&str; 12] = [
     "is_ipv4",
     "is_ipv4_compat",
@@ -27,13 +30,13 @@ const TRUTH_FUNCTIONS: [&str; 12] = [
 ];
 
 impl Expr {
-    /// The canonical text of an expression over one table's columns; `charset` is the one of literals without an introducer. `None`
-    /// for the forms that have none here.
+    /// Returns the canonical text of an expression over the columns of one table, or `None` if the expression
+    /// has no canonical form. `charset` applies to literals without an introducer.
     pub fn canonical(&self, charset: &str) -> Option<String> {
         Printer { charset, introduces: true, names: Names::OfOneTable }.expr(self)
     }
 
-    /// Whether the value is a truth value by its form.
+    /// Returns whether the expression is syntactically boolean.
     fn is_truth(&self) -> bool {
         match self {
             Expr::Unary { op: UnaryOp::Not, .. }
@@ -61,24 +64,26 @@ impl Expr {
 }
 
 impl Query {
-    /// The canonical text of a query whose names are resolved. `titles` are those of its columns; `charset` is that of casts to CHAR.
+    /// Returns the canonical text of a query whose names are resolved. `titles` are its column titles, and
+    /// `charset` is the character set for casts to CHAR.
     pub fn resolved_text(&self, meanings: &Meanings, titles: &[Ident], charset: &str) -> Option<String> {
         Printer { charset, introduces: false, names: Names::Resolved(meanings) }.whole(self, Some(titles))
     }
 
-    /// The text of a query that is written canonically; names of things in `database` go without it.
+    /// Prints a query that is already in canonical form, omitting the database qualifier of objects in
+    /// `database`.
     pub fn text_within(&self, database: Option<&str>) -> Option<String> {
         Printer { charset: "utf8mb4", introduces: false, names: Names::AsWritten { database } }
             .whole(self, None)
     }
 }
 
-/// What is written for names.
+/// The way names are qualified in the output.
 #[derive(Clone, Copy)]
 enum Names<'a> {
-    /// A column's own name alone.
+    /// Bare column names.
     OfOneTable,
-    /// All there is, but for this database.
+    /// Names as written, except that the qualifier `database` is omitted.
     AsWritten {
         database: Option<&'a str>,
     },
@@ -87,9 +92,9 @@ enum Names<'a> {
 
 #[derive(Clone, Copy)]
 struct Printer<'a> {
-    /// The character set of texts that name none.
+    /// The character set of strings that do not specify one.
     charset: &'a str,
-    /// Literals get it as an introducer.
+    /// Whether string literals get `charset` as an introducer.
     introduces: bool,
     names: Names<'a>,
 }
@@ -158,9 +163,9 @@ impl Printer<'_> {
         if negated { format!("(not({text}))") } else { text }
     }
 
-    /// What decides about rows: a truth value, or whether a number is not 0.
+    /// Prints `expr` as a condition: a boolean as it is, and any other value as a comparison with 0.
     fn condition(&self, expr: &Expr) -> Option<String> {
-        // Where only truth counts, unknown is as good as false.
+        // In a condition, UNKNOWN is equivalent to FALSE.
         if let Expr::InSubquery { expr: left, query, negated: true }
         | Expr::Quantified { left, op: BinaryOp::Ne, all: true, query } = expr
         {
@@ -170,7 +175,7 @@ impl Printer<'_> {
         Some(if expr.is_truth() { text } else { format!("(0 <> {text})") })
     }
 
-    /// What decides about rows by being false.
+    /// Prints the negation of `expr` as a condition.
     fn denied_condition(&self, expr: &Expr) -> Option<String> {
         match expr {
             Expr::InSubquery { expr, query, negated: false } => {
@@ -180,7 +185,7 @@ impl Printer<'_> {
         }
     }
 
-    /// `NOT expr`, said of the comparisons in it where they can say it.
+    /// Prints `NOT expr`, pushing the negation into comparisons where possible.
     fn negation(&self, expr: &Expr) -> Option<String> {
         use BinaryOp as B;
         match expr {
@@ -220,7 +225,7 @@ impl Printer<'_> {
         }
     }
 
-    /// A chain of AND or OR; `denied`: its negation, which is a chain of the other.
+    /// Prints a chain of AND or OR. If `negated`, prints its negation by De Morgan's laws.
     fn logic(&self, expr: &Expr, denied: bool) -> Option<String> {
         let Expr::Binary { op, .. } = expr else { return None };
         let is_and = (*op == BinaryOp::And) != denied;
@@ -330,7 +335,7 @@ impl Printer<'_> {
             Names::Resolved(meanings) => match meanings.column(name)? {
                 Meaning::Column(column) => Some(self.qualified(column)),
                 Meaning::Title(title) => Some(quoted_name(title)),
-                // Only who prints the select list knows.
+                // Only the caller that prints the select list can resolve this.
                 Meaning::Item(_) => None,
             },
         }
@@ -342,13 +347,13 @@ impl Printer<'_> {
         parts.into_iter().flatten().map(quoted_name).collect::<Vec<_>>().join(".")
     }
 
-    /// Whether a database goes without saying.
+    /// Returns whether the qualifier `schema` is omitted from the output.
     fn is_understood(&self, schema: &str) -> bool {
         matches!(self.names, Names::AsWritten { database: Some(database) } if database == schema)
     }
 }
 
-/// The operands of a chain of AND (or OR), and whether each is denied.
+/// Collects the operands of a chain of AND (or OR), each with a flag that says whether it is negated.
 fn operands<'e>(expr: &'e Expr, is_and: bool, denied: bool, found: &mut Vec<(&'e Expr, bool)>) {
     match expr {
         Expr::Unary { op: UnaryOp::Not, expr } => operands(expr, is_and, !denied, found),
@@ -362,7 +367,7 @@ fn operands<'e>(expr: &'e Expr, is_and: bool, denied: bool, found: &mut Vec<(&'e
     }
 }
 
-/// Text in single quotes, with backslashes where they are needed.
+/// Returns `text` as a single-quoted string literal with backslash escapes.
 fn quoted(text: &str) -> String {
     let mut out = String::with_capacity(text.len() + 2);
     out.push('\'');
@@ -381,7 +386,7 @@ fn quoted(text: &str) -> String {
     out
 }
 
-/// A name in backquotes.
+/// Returns `name` quoted with backticks.
 fn quoted_name(name: &str) -> String {
     format!("`{}`", name.replace('`', "``"))
 }

@@ -1,4 +1,4 @@
-//! Queries.
+//! Canonical printing of queries.
 
 use std::fmt::Write;
 
@@ -8,7 +8,7 @@ use crate::ast::{
     OrderItem, Query, Select, SelectItem, SetExpr, SetOp, TableFactor, TableRef,
 };
 
-/// What the select list shows: texts and titles, `*` written out.
+/// One printed item of a select list, after `*` is expanded.
 struct Shown {
     text: String,
     title: Ident,
@@ -16,29 +16,30 @@ struct Shown {
     derived: bool,
 }
 
-/// How the select list is written.
+/// The way a select list is printed.
 #[derive(Clone, Copy, PartialEq)]
 enum List<'a> {
-    /// Every column with its title: where somebody names them. With other titles than the query's own.
+    /// Every column with its title, for queries whose columns are referenced by name. `Some` overrides the
+    /// query's own titles.
     Titled(Option<&'a [Ident]>),
-    /// Aliases only: in subqueries that are values.
+    /// Explicit aliases only, for subqueries in expressions.
     Bare,
-    /// For EXISTS it does not matter what `*` shows.
+    /// The subquery of EXISTS, where `*` is printed as `1`.
     Existence,
 }
 
 impl Printer<'_> {
-    /// A query with its WITH clause; `titles` instead of its own.
+    /// Prints a complete query, including its WITH clause. `titles` overrides its column titles.
     pub(super) fn whole(&self, query: &Query, titles: Option<&[Ident]>) -> Option<String> {
         self.query(query, List::Titled(titles))
     }
 
-    /// `(select …)` as a value.
+    /// Prints a subquery in an expression: `(select …)`.
     pub(super) fn subquery(&self, query: &Query) -> Option<String> {
         Some(format!("({})", self.query(query, List::Bare)?))
     }
 
-    /// What follows EXISTS.
+    /// Prints the subquery of EXISTS.
     pub(super) fn existence(&self, query: &Query) -> Option<String> {
         Some(format!("({})", self.query(query, List::Existence)?))
     }
@@ -112,7 +113,7 @@ impl Printer<'_> {
         })
     }
 
-    /// The items of a select list with their texts.
+    /// Prints each item of a select list.
     fn shown(&self, select: &Select) -> Option<Vec<Shown>> {
         let mut shown = Vec::with_capacity(select.items.len());
         for item in &select.items {
@@ -188,7 +189,7 @@ impl Printer<'_> {
         Some(text)
     }
 
-    /// A key of GROUP BY or ORDER BY: a number or a name may stand for an item.
+    /// Prints a key of GROUP BY or ORDER BY. An ordinal or a name may refer to a select list item.
     fn key(&self, expr: &Expr, shown: &[Shown]) -> Option<String> {
         let item = match (expr, self.names) {
             (Expr::Literal(Literal::Int(number)), _) => Some(usize::try_from(*number).ok()?.checked_sub(1)?),
@@ -200,7 +201,7 @@ impl Printer<'_> {
         };
         let Some(item) = item else { return self.expr(expr) };
         let text = &shown.get(item)?.text;
-        // A number would again stand for an item.
+        // A bare number would be parsed as an ordinal again.
         Some(if text.bytes().all(|byte| byte.is_ascii_digit()) { "''".to_owned() } else { text.clone() })
     }
 
@@ -209,7 +210,7 @@ impl Printer<'_> {
         Some(ordered(&keys.collect::<Option<Vec<_>>>()?))
     }
 
-    /// ORDER BY of a set operation, whose columns have the titles of the first query.
+    /// Prints the ORDER BY of a set operation, whose columns take their titles from the first query.
     fn order_by_titles(&self, keys: &[OrderItem], body: &SetExpr) -> Option<String> {
         if keys.is_empty() {
             return Some(String::new());
@@ -367,7 +368,7 @@ impl Printer<'_> {
     }
 }
 
-/// ` (a, b)`, or nothing.
+/// Returns ` (a, b)`, or an empty string if there are no names.
 fn names_in_parens(names: &[Ident]) -> String {
     if names.is_empty() {
         return String::new();
@@ -376,7 +377,7 @@ fn names_in_parens(names: &[Ident]) -> String {
     format!(" ({})", names.join(","))
 }
 
-/// ` order by a,b desc`, or nothing.
+/// Returns ` order by a,b desc`, or an empty string if there are no keys.
 fn ordered(keys: &[(String, bool)]) -> String {
     let mut text = String::new();
     for (place, (key, desc)) in keys.iter().enumerate() {

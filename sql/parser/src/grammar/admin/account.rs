@@ -1,4 +1,4 @@
-//! Accounts, roles and privileges.
+//! Parses account management statements: users, roles and privileges.
 
 use rutile_error::{Error, Result};
 
@@ -11,6 +11,10 @@ use crate::lexer::Tok;
 
 impl Parser<'_> {
     /// `user[@host]`, `CURRENT_USER[()]` or `USER()`
+    ///
+    /// # Errors
+    ///
+    /// Returns a syntax error if the input does not match this rule.
     pub fn account(&mut self) -> Result<Account> {
         if self.is_kw("USER") && self.peek().kind == Tok::LParen || self.is_kw("CURRENT_USER") {
             self.bump();
@@ -31,7 +35,11 @@ impl Parser<'_> {
         Ok(Account { user, host: host.to_lowercase(), current: false })
     }
 
-    /// CREATE USER or ALTER USER, from the word USER on.
+    /// Parses CREATE USER or ALTER USER, starting at the USER keyword.
+    ///
+    /// # Errors
+    ///
+    /// Returns a syntax error, or `IncorrectValue` for a password expiry interval of 0 days.
     pub fn create_user(&mut self, create: bool) -> Result<Statement> {
         self.expect_kw("USER")?;
         let if_clause = if create { self.eat_if_not_exists()? } else { self.eat_if_exists()? };
@@ -193,12 +201,19 @@ impl Parser<'_> {
         Ok(auth)
     }
 
-    /// After CREATE ROLE.
+    /// Parses the rest of CREATE ROLE.
+    ///
+    /// # Errors
+    ///
+    /// Returns a syntax error if the input does not match this rule.
     pub fn create_role(&mut self) -> Result<Statement> {
         let if_not_exists = self.eat_if_not_exists()?;
         Ok(Statement::CreateRole { if_not_exists, roles: self.comma_list(Self::account)? })
     }
 
+    /// # Errors
+    ///
+    /// Returns a syntax error, or a not-supported error for GRANT PROXY.
     pub fn grant(&mut self) -> Result<Statement> {
         self.expect_kw("GRANT")?;
         if self.is_kw("PROXY") {
@@ -226,6 +241,9 @@ impl Parser<'_> {
         Ok(Statement::Grant(Grant { privileges, level, to, with_grant_option, as_user }))
     }
 
+    /// # Errors
+    ///
+    /// Returns a syntax error, or a not-supported error for REVOKE PROXY.
     pub fn revoke(&mut self) -> Result<Statement> {
         self.expect_kw("REVOKE")?;
         let if_exists = self.eat_if_exists()?;
@@ -238,7 +256,7 @@ impl Parser<'_> {
             return Ok(Statement::RevokeRoles { roles, from, if_exists, ignore_unknown });
         }
         let privileges = self.privileges()?;
-        // REVOKE ALL, GRANT OPTION FROM … is about everything.
+        // `REVOKE ALL, GRANT OPTION FROM …` applies to all levels and has no ON clause.
         let takes_all = matches!(privileges.as_slice(), [first, _] if first.name == "ALL");
         let level = match takes_all {
             true => None,
@@ -253,7 +271,7 @@ impl Parser<'_> {
         Ok(Statement::Revoke(Revoke { if_exists, privileges, level, from, ignore_unknown }))
     }
 
-    /// A list of roles up to this keyword; nothing consumed if it is a list of privileges.
+    /// Parses a role list followed by the keyword `end`. Consumes nothing if the input is a privilege list.
     fn role_list(&mut self, end: &str) -> Option<Vec<Account>> {
         let mark = self.mark();
         if let Ok(roles) = self.comma_list(Self::account)
@@ -265,13 +283,14 @@ impl Parser<'_> {
         None
     }
 
-    /// `ALL [PRIVILEGES]`, or privileges of one or several words, some with columns.
+    /// Parses `ALL [PRIVILEGES]` or a list of privileges. A privilege may have several words and a column
+    /// list.
     fn privileges(&mut self) -> Result<Vec<Privilege>> {
         if self.eat_kw("ALL") {
             self.eat_kw("PRIVILEGES");
             let mut privileges = vec![Privilege { name: "ALL".into(), columns: Vec::new() }];
             if self.eat(Tok::Comma) {
-                // Only REVOKE ALL, GRANT OPTION FROM, which names no level.
+                // This form is valid only in `REVOKE ALL, GRANT OPTION FROM`.
                 self.expect_kws(&["GRANT", "OPTION"])?;
                 privileges.push(Privilege { name: "GRANT OPTION".into(), columns: Vec::new() });
                 if !self.is_kw("FROM") {

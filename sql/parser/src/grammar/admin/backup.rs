@@ -1,4 +1,4 @@
-//! BACKUP and RESTORE; TiDB's, as far as it has the same.
+//! Parses BACKUP and RESTORE, following TiDB's syntax where the features overlap.
 
 use crate::ast::{Backup, BackupKind, BackupOf, BackupOptions, BackupVerb, Statement};
 use crate::grammar::cursor::Parser;
@@ -6,7 +6,11 @@ use crate::lexer::Tok;
 use rutile_error::Result;
 
 impl Parser<'_> {
-    /// At the first word.
+    /// Parses a BACKUP or RESTORE statement, starting at its first keyword.
+    ///
+    /// # Errors
+    ///
+    /// Returns a syntax error if the input does not match this rule.
     pub fn backup(&mut self, restores: bool) -> Result<Statement> {
         self.bump();
         let mut options = BackupOptions::default();

@@ -1,11 +1,13 @@
-//! Plan bindings, TiDB's statements: `CREATE | DROP [GLOBAL | SESSION] BINDING`, `SET BINDING ENABLED | DISABLED`.
+//! Parses TiDB's plan binding statements: `CREATE | DROP [GLOBAL | SESSION] BINDING` and `SET BINDING ENABLED
+//! | DISABLED`.
 
 use crate::ast::{Bind, BindVerb, Statement};
 use crate::grammar::cursor::Parser;
 use rutile_error::Result;
 
 impl Parser<'_> {
-    /// `[GLOBAL | SESSION] BINDING`: whether it is global. Nothing is read if something else stands here.
+    /// Consumes `[GLOBAL | SESSION] BINDING` and returns whether it is global. Consumes nothing if there is
+    /// no match.
     pub fn eat_binding(&mut self) -> Option<bool> {
         if self.eat_kw("BINDING") {
             return Some(false);
@@ -20,6 +22,10 @@ impl Parser<'_> {
     }
 
     /// `[FOR statement] USING statement`
+    ///
+    /// # Errors
+    ///
+    /// Returns a syntax error if the input does not match this rule.
     pub fn create_binding(&mut self, global: bool) -> Result<Statement> {
         let original = if self.eat_kw("FOR") { Some(self.statement_text()?) } else { None };
         self.expect_kw("USING")?;
@@ -27,7 +33,12 @@ impl Parser<'_> {
         Ok(Statement::Bind(Bind { global, verb: BindVerb::Create, original, hinted, digest: None }))
     }
 
-    /// `FOR statement [USING statement]`, `FOR SQL DIGEST 'digest'`
+    /// Parses the target of a binding statement: `FOR statement [USING statement]` or `FOR SQL DIGEST
+    /// 'digest'`.
+    ///
+    /// # Errors
+    ///
+    /// Returns a syntax error if the input does not match this rule.
     pub fn bound(&mut self, global: bool, verb: BindVerb) -> Result<Statement> {
         self.expect_kw("FOR")?;
         if self.eat_kws(&["SQL", "DIGEST"]) {
@@ -41,7 +52,7 @@ impl Parser<'_> {
         Ok(Statement::Bind(Bind { global, verb, original, hinted: None, digest: None }))
     }
 
-    /// The text of a statement that has a plan.
+    /// Parses an explainable statement and returns its text.
     fn statement_text(&mut self) -> Result<String> {
         let begin = self.tok.start;
         let explainable = self.at_query() || self.is_any(&["INSERT", "REPLACE", "UPDATE", "DELETE"]);

@@ -1,4 +1,5 @@
-//! TiDB's statements about jobs, about tables' soundness, and about dropped tables.
+//! Parses TiDB-style administrative statements: ADMIN (DDL jobs, consistency checks), RECOVER TABLE and
+//! FLASHBACK TABLE.
 
 pub(crate) mod account;
 pub(crate) mod backup;
@@ -11,6 +12,10 @@ use rutile_error::Result;
 
 impl Parser<'_> {
     /// `RECOVER TABLE table`, `FLASHBACK TABLE table [TO name]`
+    ///
+    /// # Errors
+    ///
+    /// Returns a syntax error if the input does not match this rule.
     pub fn recover_table(&mut self, renames: bool) -> Result<Statement> {
         self.bump();
         self.expect_kw("TABLE")?;
@@ -19,7 +24,11 @@ impl Parser<'_> {
         Ok(Statement::RecoverTable(RecoverTable { table, to }))
     }
 
-    /// Behind ADMIN.
+    /// Parses an ADMIN statement.
+    ///
+    /// # Errors
+    ///
+    /// Returns a syntax error if the input does not match this rule.
     pub fn admin(&mut self) -> Result<Statement> {
         self.bump();
         if self.eat_kw("SHOW") {

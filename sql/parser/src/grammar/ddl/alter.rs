@@ -1,4 +1,4 @@
-//! ALTER TABLE, and DROP, RENAME and TRUNCATE of things.
+//! Parses ALTER, DROP and RENAME statements.
 
 use rutile_error::Result;
 
@@ -10,7 +10,11 @@ use crate::grammar::cursor::Parser;
 use crate::lexer::Tok;
 
 impl Parser<'_> {
-    /// ALTER of anything.
+    /// Parses any ALTER statement.
+    ///
+    /// # Errors
+    ///
+    /// Returns a syntax error, or a not-supported error for object types such as PROCEDURE.
     pub fn alter(&mut self) -> Result<Statement> {
         self.expect_kw("ALTER")?;
         if self.eat_kw("TABLE") {
@@ -70,7 +74,7 @@ impl Parser<'_> {
         Ok(Statement::AlterTable(AlterTable { table, actions }))
     }
 
-    /// One action, or the several of `ADD (column, index, …)`.
+    /// Parses one ALTER TABLE action, or several for `ADD (column, index, …)`.
     fn alter_actions(&mut self, actions: &mut Vec<AlterAction>) -> Result<()> {
         let mark = self.mark();
         if self.eat_kw("ADD") {
@@ -162,7 +166,11 @@ impl Parser<'_> {
         }
     }
 
-    /// A word behind `ALGORITHM [=]` or `LOCK [=]`.
+    /// Parses the value of `ALGORITHM [=]` or `LOCK [=]`.
+    ///
+    /// # Errors
+    ///
+    /// Returns a syntax error if the input does not match this rule.
     pub fn assigned_word(&mut self) -> Result<String> {
         self.eat(Tok::Eq);
         if self.eat_kw("DEFAULT") { Ok("DEFAULT".to_owned()) } else { self.ident() }
@@ -262,7 +270,11 @@ impl Parser<'_> {
         Ok(AlterAction::RenameTable(self.object_name()?))
     }
 
-    /// DROP of anything.
+    /// Parses any DROP statement.
+    ///
+    /// # Errors
+    ///
+    /// Returns a syntax error, or a not-supported error for object types such as PROCEDURE.
     pub fn drop(&mut self) -> Result<Statement> {
         self.expect_kw("DROP")?;
         if let Some(global) = self.eat_binding() {
@@ -320,7 +332,11 @@ impl Parser<'_> {
         }
     }
 
-    /// RENAME TABLE and RENAME USER.
+    /// Parses RENAME TABLE and RENAME USER.
+    ///
+    /// # Errors
+    ///
+    /// Returns a syntax error if the input does not match this rule.
     pub fn rename(&mut self) -> Result<Statement> {
         self.expect_kw("RENAME")?;
         if self.eat_kw("USER") {

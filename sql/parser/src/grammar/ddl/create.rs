@@ -1,4 +1,4 @@
-//! CREATE: databases, tables, indexes, views.
+//! Parses CREATE statements for databases, tables and indexes, including column and constraint definitions.
 
 use rutile_error::Result;
 
@@ -11,7 +11,11 @@ use crate::grammar::cursor::Parser;
 use crate::lexer::Tok;
 
 impl Parser<'_> {
-    /// CREATE of anything.
+    /// Parses any CREATE statement.
+    ///
+    /// # Errors
+    ///
+    /// Returns a syntax error, or a not-supported error for object types such as PROCEDURE.
     pub fn create(&mut self) -> Result<Statement> {
         self.expect_kw("CREATE")?;
         if self.eat_kw("DATABASE") || self.eat_kw("SCHEMA") {
@@ -58,7 +62,7 @@ impl Parser<'_> {
         }
     }
 
-    /// `DEFINER = user`, read and dropped.
+    /// Parses the rest of CREATE DATABASE.
     fn create_database(&mut self) -> Result<Statement> {
         let if_not_exists = self.eat_if_not_exists()?;
         let name = self.ident()?;
@@ -66,7 +70,11 @@ impl Parser<'_> {
         Ok(Statement::CreateDatabase(CreateDatabase { if_not_exists, name, options }))
     }
 
-    /// After ALTER DATABASE.
+    /// Parses the rest of ALTER DATABASE.
+    ///
+    /// # Errors
+    ///
+    /// Returns a syntax error if the input does not match this rule.
     pub fn alter_database(&mut self) -> Result<Statement> {
         let options_next =
             self.is_kw("DEFAULT") || self.is_kw("CHARACTER") || self.is_kw("COLLATE") || self.is_kw("READ");
@@ -161,15 +169,25 @@ impl Parser<'_> {
         }
     }
 
+    /// Parses a column definition.
+    ///
+    /// # Errors
+    ///
+    /// Returns a syntax error if the input does not match this rule.
     pub fn column_def(&mut self) -> Result<ColumnDef> {
         let mut name = self.ident()?;
-        // A column may be written with its table.
+        // A column name may be qualified with its table.
         while self.eat(Tok::Dot) {
             name = self.ident_any()?;
         }
         self.column_def_after(name)
     }
 
+    /// Parses the type and options of a column whose name has been consumed.
+    ///
+    /// # Errors
+    ///
+    /// Returns a syntax error if the input does not match this rule.
     pub fn column_def_after(&mut self, name: Ident) -> Result<ColumnDef> {
         let ty = self.data_type()?;
         let mut options = Vec::new();
@@ -274,7 +292,12 @@ impl Parser<'_> {
         option
     }
 
-    /// What follows DEFAULT: a literal, a form of NOW, or an expression in parentheses; with its text.
+    /// Parses a column default: a literal, a synonym of NOW, or a parenthesized expression. Returns the
+    /// expression, its text and whether it was parenthesized.
+    ///
+    /// # Errors
+    ///
+    /// Returns a syntax error if the input does not match this rule.
     pub fn default_value(&mut self) -> Result<(Expr, String, bool)> {
         if self.eat(Tok::LParen) {
             let start = self.tok.start;
@@ -379,7 +402,11 @@ impl Parser<'_> {
         Ok(reference)
     }
 
-    /// An index or constraint of a table; nothing consumed when a column comes.
+    /// Parses an index or table constraint. Consumes nothing if a column definition follows.
+    ///
+    /// # Errors
+    ///
+    /// Returns a syntax error if the input does not match this rule.
     pub fn table_constraint(&mut self) -> Result<Option<TableConstraint>> {
         if !self.is(Tok::Word) {
             return Ok(None);
@@ -439,6 +466,10 @@ impl Parser<'_> {
     }
 
     /// `name[(n)] | (expr)` with ASC or DESC.
+    ///
+    /// # Errors
+    ///
+    /// Returns a syntax error if the input does not match this rule.
     pub fn index_column(&mut self) -> Result<IndexColumn> {
         let part = if self.eat(Tok::LParen) {
             let start = self.tok.start;
@@ -461,6 +492,9 @@ impl Parser<'_> {
         Ok(IndexColumn { part, desc })
     }
 
+    /// # Errors
+    ///
+    /// Returns a syntax error if the input does not match this rule.
     pub fn index_options(&mut self, options: &mut IndexOptions) -> Result<()> {
         loop {
             match self.eat_any(&[
@@ -522,6 +556,10 @@ impl Parser<'_> {
     }
 
     /// `ALGORITHM = …` and `LOCK = …` after CREATE and DROP INDEX.
+    ///
+    /// # Errors
+    ///
+    /// Returns a syntax error if the input does not match this rule.
     pub fn algorithm_and_lock(&mut self) -> Result<Vec<AlterAction>> {
         let mut actions = Vec::new();
         while let Some(word) = self.eat_any(&["ALGORITHM", "LOCK"]) {

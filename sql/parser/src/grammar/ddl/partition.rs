@@ -1,4 +1,4 @@
-//! PARTITION BY, and what ALTER TABLE does to partitions.
+//! Parses PARTITION BY and the partition operations of ALTER TABLE.
 
 use rutile_error::{Error, Result};
 
@@ -14,11 +14,11 @@ const SUB_MISMATCH: &str = "Wrong number of subpartitions defined, mismatch with
 const COLUMN_LISTS: &str = "Inconsistency in usage of column lists for partitioning";
 const ROWS: &str = "Row expressions in VALUES IN only allowed for multi-field column partitioning";
 
-/// What the function says of the definitions that follow.
+/// The constraints that the partitioning function places on the partition definitions.
 #[derive(Clone, Copy)]
 struct Wanted {
     method: Option<PartitionMethod>,
-    /// How many columns it has; `None` for an expression, or where the table knows.
+    /// Number of partitioning columns. `None` for an expression, or if it depends on the existing table.
     columns: Option<usize>,
     has_sub: bool,
 }
@@ -32,6 +32,10 @@ impl Parser<'_> {
     }
 
     /// `PARTITION BY …`
+    ///
+    /// # Errors
+    ///
+    /// Returns a syntax error, or error 1480 or 1500 if the definitions do not match the partitioning method.
     pub fn partition_clause(&mut self) -> Result<PartitionClause> {
         self.expect_kws(&["PARTITION", "BY"])?;
         let function = self.partition_function(true)?;
@@ -58,7 +62,7 @@ impl Parser<'_> {
         Ok(PartitionClause { function, count, sub, sub_count, partitions })
     }
 
-    /// Whether every partition says what it is for, as far as the method asks for it.
+    /// Checks that every partition has a VALUES clause if the method requires one.
     fn check_values(&self, method: PartitionMethod, partitions: &[PartitionDef], start: usize) -> Result<()> {
         if partitions.iter().all(|partition| partition.values != PartitionValues::None) {
             return Ok(());
@@ -139,7 +143,7 @@ impl Parser<'_> {
         self.paren_list(|p| p.partition_def(wanted, &mut each))
     }
 
-    /// `each`: subpartitions of the partitions before.
+    /// Parses one partition definition. `subpartition_count` is the count that the previous partitions had.
     fn partition_def(&mut self, wanted: Wanted, each: &mut Option<usize>) -> Result<PartitionDef> {
         self.expect_kw("PARTITION")?;
         let name = self.ident()?;
@@ -153,7 +157,7 @@ impl Parser<'_> {
             true => self.paren_list(Self::subpartition_def)?,
             false => Vec::new(),
         };
-        // Who writes them writes as many for each partition.
+        // All partitions must define the same number of subpartitions.
         match *each {
             Some(count) if count != subpartitions.len() => {
                 let at = if subpartitions.is_empty() { self.tok.start } else { start };
@@ -261,7 +265,7 @@ impl Parser<'_> {
         }
     }
 
-    /// Of a table whose function is known elsewhere.
+    /// Parses partition definitions for an existing table, whose partitioning function is not known here.
     fn more_partitions(&mut self) -> Result<Vec<PartitionDef>> {
         self.partition_defs(Wanted { method: None, columns: None, has_sub: false })
     }
@@ -273,7 +277,11 @@ impl Parser<'_> {
         Ok(PartitionNames::These(self.comma_list(Self::ident)?))
     }
 
-    /// What ALTER TABLE does to partitions; `None` if something else comes.
+    /// Parses a partition operation of ALTER TABLE. Returns `None` if the next action is not one.
+    ///
+    /// # Errors
+    ///
+    /// Returns a syntax error if the input does not match this rule.
     pub fn partition_action(&mut self) -> Result<Option<PartitionAction>> {
         use PartitionAction as A;
         if self.is_kw("PARTITION") {

@@ -7,7 +7,11 @@ use crate::grammar::cursor::Parser;
 use crate::lexer::Tok;
 
 impl Parser<'_> {
-    /// Table options, separated by blanks or commas.
+    /// Parses table options separated by whitespace or commas.
+    ///
+    /// # Errors
+    ///
+    /// Returns a syntax error if an option is malformed or a comma is not followed by an option.
     pub fn table_options(&mut self) -> Result<Vec<TableOption>> {
         let mut options = Vec::new();
         while let Some(option) = self.table_option()? {
@@ -22,7 +26,7 @@ impl Parser<'_> {
         Ok(options)
     }
 
-    /// Whether a table option starts here.
+    /// Returns whether the current token starts a table option.
     pub fn at_table_option(&self) -> bool {
         const OPTIONS: &[&str] = &[
             "ENGINE",
@@ -64,6 +68,11 @@ impl Parser<'_> {
         self.is_any(OPTIONS)
     }
 
+    /// Parses one table option, or returns `None` if the current token does not start one.
+    ///
+    /// # Errors
+    ///
+    /// Returns a syntax error if the option is malformed.
     pub fn table_option(&mut self) -> Result<Option<TableOption>> {
         if !self.at_table_option() {
             return Ok(None);

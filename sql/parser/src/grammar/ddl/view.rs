@@ -8,6 +8,10 @@ use crate::lexer::Tok;
 
 impl Parser<'_> {
     /// `[ALGORITHM = …] [DEFINER = …] [SQL SECURITY …]`
+    ///
+    /// # Errors
+    ///
+    /// Returns a syntax error if an option has an invalid value.
     pub fn view_options(&mut self) -> Result<ViewOptions> {
         let mut options = ViewOptions::default();
         if self.eat_kw("ALGORITHM") {
@@ -30,7 +34,11 @@ impl Parser<'_> {
         Ok(options)
     }
 
-    /// From the name on; `CREATE … VIEW` is consumed.
+    /// Parses the rest of `CREATE … VIEW`, after the VIEW keyword.
+    ///
+    /// # Errors
+    ///
+    /// Fails on a syntax error or if the query has an INTO clause.
     pub fn create_view(&mut self, or_replace: bool, options: ViewOptions) -> Result<Statement> {
         let action = match or_replace {
             true => ViewAction::CreateOrReplace,
@@ -41,6 +49,10 @@ impl Parser<'_> {
     }
 
     /// `name [(columns)] AS query [WITH … CHECK OPTION]`
+    ///
+    /// # Errors
+    ///
+    /// Fails on a syntax error, or with `ViewSelectClause` if the query has an INTO clause.
     pub fn view(&mut self, action: ViewAction, options: ViewOptions) -> Result<Statement> {
         let name = self.object_name()?;
         let columns = if self.is(Tok::LParen) { self.paren_list(Self::ident)? } else { Vec::new() };

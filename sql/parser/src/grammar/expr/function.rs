@@ -1,4 +1,4 @@
-//! Function calls: ordinary ones, aggregates and windows, and those with a syntax of their own.
+//! Parses function calls: ordinary, aggregate and window functions, and functions with special syntax.
 
 use rutile_error::{Error, Result};
 
@@ -44,7 +44,7 @@ const RESERVED_FUNCTIONS: &[&str] = &[
     "UTC_TIMESTAMP",
 ];
 
-/// Functions that are called without parentheses too.
+/// Functions that can also be called without parentheses.
 const BARE_FUNCTIONS: &[&str] = &[
     "CURRENT_DATE",
     "CURRENT_TIME",
@@ -79,7 +79,7 @@ const AGGREGATES: &[&str] = &[
     "VAR_SAMP",
 ];
 
-/// Functions that must be.
+/// Functions that require an OVER clause.
 const WINDOW_FUNCTIONS: &[&str] = &[
     "CUME_DIST",
     "DENSE_RANK",
@@ -95,13 +95,17 @@ const WINDOW_FUNCTIONS: &[&str] = &[
 ];
 
 impl Parser<'_> {
-    /// Whether this word can name a function when a parenthesis follows.
+    /// Returns true if this word can be a function name when a parenthesis follows.
     pub fn callable(&self, token: Token) -> bool {
         let word = self.bytes(token);
         !is_reserved(word) || RESERVED_FUNCTIONS.iter().any(|name| word.eq_ignore_ascii_case(name.as_bytes()))
     }
 
-    /// A call of a function with its own syntax; nothing if the current word is not one.
+    /// Parses a call of a function with special syntax. Returns `None` if the current word is not one.
+    ///
+    /// # Errors
+    ///
+    /// Returns a syntax error if the input does not match this rule.
     #[inline(never)]
     pub fn special_call(&mut self) -> Result<Option<Expr>> {
         let token = self.tok;
@@ -142,7 +146,7 @@ impl Parser<'_> {
         let expr = rule(self)?;
         self.expect(Tok::RParen)?;
         let expr = match expr {
-            // These rules do not know how their name was written.
+            // The rules above leave the name empty; use its spelling from the source.
             Expr::Function(mut call) if call.name.is_empty() => {
                 call.name = self.ident_of(token)?;
                 Expr::Function(call)
@@ -291,8 +295,9 @@ impl Parser<'_> {
         Ok(Function::call("", vec![Expr::Literal(Literal::str(kind)), style]))
     }
 
-    /// `WEIGHT_STRING(s [AS CHAR(n) | BINARY(n)])`: a second argument is the number of characters; bytes are a cast. The numbers in
-    /// `WEIGHT_STRING(s, bytes, characters, flags)` are given as they are.
+    /// Parses `WEIGHT_STRING(s [AS CHAR(n) | BINARY(n)])`. `AS CHAR(n)` becomes a second argument, and `AS
+    /// BINARY(n)` becomes a cast. The numbers in `WEIGHT_STRING(s, bytes, characters, flags)` are passed
+    /// through.
     fn weight_string(&mut self) -> Result<Expr> {
         let text = self.expr()?;
         if self.is(Tok::Comma) {
@@ -316,12 +321,16 @@ impl Parser<'_> {
         })
     }
 
-    /// A call in ordinary syntax; the name is consumed, the parenthesis is next.
+    /// Parses an ordinary function call whose name has been consumed.
+    ///
+    /// # Errors
+    ///
+    /// Returns a syntax error if the input does not match this rule.
     #[inline(never)]
     pub fn call(&mut self, schema: Option<Ident>, name: Ident) -> Result<Expr> {
         self.expect(Tok::LParen)?;
         let Expr::Function(mut call) = Function::call(name, Vec::new()) else {
-            unreachable!("call() makes a function")
+            unreachable!("Function::call returns Expr::Function")
         };
         call.schema = schema;
         self.note_call(&call.name);
@@ -357,7 +366,7 @@ impl Parser<'_> {
         Ok(Expr::Function(call))
     }
 
-    /// The arguments of a function that works only with OVER, and what follows them.
+    /// Parses the arguments and the OVER clause of a window-only function.
     #[inline(never)]
     fn window_function(&mut self, call: &mut Function) -> Result<()> {
         let name = call.name.to_ascii_lowercase();
@@ -385,7 +394,7 @@ impl Parser<'_> {
             return self.unsupported("FROM LAST");
         }
         if call.args.is_empty() || name == "ntile" {
-            // Nothing that could be NULL.
+            // These functions have no null treatment clause.
         } else if self.eat_kws(&["IGNORE", "NULLS"]) {
             return self.unsupported("IGNORE NULLS");
         } else {
@@ -396,7 +405,7 @@ impl Parser<'_> {
         Ok(())
     }
 
-    /// What is the same for all rows: digits, a parameter, a variable.
+    /// Parses an integer that is constant for all rows: a literal, a parameter or a user variable.
     fn stable_integer(&mut self) -> Result<Expr> {
         match self.tok.kind {
             Tok::Int | Tok::Param | Tok::UserVar => self.primary(),
@@ -407,7 +416,7 @@ impl Parser<'_> {
         }
     }
 
-    /// Behind `OVER`: a name, or a window in parentheses.
+    /// Parses the window name or parenthesized specification after `OVER`.
     fn over(&mut self) -> Result<Over> {
         Ok(match self.is(Tok::LParen) {
             true => Over::Window(self.window_spec()?),
@@ -416,6 +425,10 @@ impl Parser<'_> {
     }
 
     /// `( [name] [PARTITION BY …] [ORDER BY …] [frame] )`
+    ///
+    /// # Errors
+    ///
+    /// Returns a syntax error, or a not-supported error for GROUPS and EXCLUDE.
     pub fn window_spec(&mut self) -> Result<Window> {
         self.expect(Tok::LParen)?;
         let mut window = Window::default();
@@ -450,7 +463,7 @@ impl Parser<'_> {
         Ok(window)
     }
 
-    /// One end of a frame, on one of these sides of the current row.
+    /// Parses a frame bound. `sides` lists the allowed direction keywords.
     fn frame_bound(&mut self, sides: &[&'static str]) -> Result<FrameBound> {
         if self.eat_kws(&["CURRENT", "ROW"]) {
             return Ok(FrameBound::CurrentRow);
@@ -473,7 +486,11 @@ impl Parser<'_> {
         })
     }
 
-    /// `ORDER BY …`, or nothing.
+    /// Parses an optional `ORDER BY` clause.
+    ///
+    /// # Errors
+    ///
+    /// Returns a syntax error if the input does not match this rule.
     pub fn order_by(&mut self) -> Result<Vec<OrderItem>> {
         if !self.eat_kw("ORDER") {
             return Ok(Vec::new());
@@ -482,6 +499,9 @@ impl Parser<'_> {
         self.comma_list(Self::order_item)
     }
 
+    /// # Errors
+    ///
+    /// Returns a syntax error if the input does not match this rule.
     pub fn order_item(&mut self) -> Result<OrderItem> {
         let expr = self.expr()?;
         let desc = self.eat_kw("DESC");
@@ -491,7 +511,11 @@ impl Parser<'_> {
         Ok(OrderItem { expr, desc })
     }
 
-    /// The type in CAST and CONVERT.
+    /// Parses the target type of CAST and CONVERT.
+    ///
+    /// # Errors
+    ///
+    /// Returns a syntax error if the type is not a valid cast target.
     pub fn cast_type(&mut self) -> Result<DataType> {
         if let Some(sign) = self.eat_any(&["SIGNED", "UNSIGNED"]) {
             let _ = self.eat_kw("INTEGER") || self.eat_kw("INT");

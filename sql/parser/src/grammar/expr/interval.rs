@@ -1,4 +1,5 @@
-//! `INTERVAL value unit`, as an argument and beside `+` and `-`; and the function INTERVAL, which looks alike.
+//! Parses `INTERVAL value unit`, as an argument or as an operand of `+` and `-`, and distinguishes it from
+//! the INTERVAL function.
 
 use rutile_error::Result;
 
@@ -8,7 +9,7 @@ use crate::grammar::cursor::Parser;
 use crate::lexer::Tok;
 
 impl Parser<'_> {
-    /// After `+` or `-`: `INTERVAL value unit`, or a call of the function INTERVAL.
+    /// Parses the operand after `+` or `-`: `INTERVAL value unit`, or a call of the INTERVAL function.
     #[inline(never)]
     pub(crate) fn interval_operand(&mut self, power: u8) -> Result<Expr> {
         let mark = self.mark();
@@ -27,7 +28,7 @@ impl Parser<'_> {
         self.expr_prec(power + 1)
     }
 
-    /// The unit that the next word names.
+    /// Returns the time unit named by the current token, without consuming it.
     fn interval_unit_here(&self) -> Option<IntervalUnit> {
         if !self.is(Tok::Word) {
             return None;
@@ -35,7 +36,11 @@ impl Parser<'_> {
         std::str::from_utf8(self.bytes(self.tok)).ok().and_then(IntervalUnit::from_name)
     }
 
-    /// A unit, which must be there.
+    /// Parses a time unit.
+    ///
+    /// # Errors
+    ///
+    /// Returns a syntax error if the current token is not a time unit.
     pub fn interval_unit(&mut self) -> Result<IntervalUnit> {
         let unit = self.interval_unit_here().ok_or_else(|| self.error())?;
         self.bump();
@@ -43,6 +48,10 @@ impl Parser<'_> {
     }
 
     /// `INTERVAL value unit` as an argument.
+    ///
+    /// # Errors
+    ///
+    /// Returns a syntax error if the input does not match this rule.
     pub fn interval(&mut self) -> Result<Expr> {
         self.expect_kw("INTERVAL")?;
         let value = Box::new(self.expr()?);

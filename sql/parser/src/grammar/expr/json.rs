@@ -1,4 +1,4 @@
-//! JSON_TABLE and JSON_VALUE, which have clauses of their own.
+//! Parses JSON_TABLE and JSON_VALUE, which have special clauses.
 
 use rutile_error::{Error, Result};
 
@@ -8,6 +8,10 @@ use crate::lexer::Tok;
 
 impl Parser<'_> {
     /// `JSON_TABLE(document, path COLUMNS (…)) [AS] alias`
+    ///
+    /// # Errors
+    ///
+    /// Returns a syntax error, or `TableFunctionMustHaveAlias` if the alias is missing.
     pub fn json_table(&mut self) -> Result<TableRef> {
         self.bump();
         self.expect(Tok::LParen)?;
@@ -66,7 +70,7 @@ impl Parser<'_> {
         Ok(JsonColumn::Value { name, ty, path, on_empty, on_error })
     }
 
-    /// `NULL`, `ERROR` or `DEFAULT literal`, or nothing.
+    /// Parses an optional `NULL`, `ERROR` or `DEFAULT literal`.
     fn json_otherwise(
         &mut self,
         check: &dyn Fn(Literal) -> Result<Literal>,
@@ -91,7 +95,11 @@ impl Parser<'_> {
         }))
     }
 
-    /// What stands between the parentheses of `JSON_VALUE(document, path [RETURNING type] [… ON EMPTY] [… ON ERROR])`.
+    /// Parses the arguments of `JSON_VALUE(document, path [RETURNING type] [… ON EMPTY] [… ON ERROR])`.
+    ///
+    /// # Errors
+    ///
+    /// Returns a syntax error if the input does not match this rule.
     pub fn json_value(&mut self) -> Result<Expr> {
         let document = self.expr()?;
         self.expect(Tok::Comma)?;

@@ -1,7 +1,8 @@
-//! Expressions, with MySQL's precedences.
+//! Parses expressions with MySQL's operator precedence.
 //!
-//! From loosest to tightest: `OR`; `XOR`; `AND`; `NOT`; comparison and `IS`; `IN`, `LIKE`, `BETWEEN`, `REGEXP`; `|`; `&`; shifts;
-//! `+ -`; `* / DIV % MOD`; `^`; `||` under PIPES_AS_CONCAT; unary `- + ~ !`, `BINARY`; `COLLATE`, `->`.
+//! From lowest to highest: `OR`; `XOR`; `AND`; `NOT`; comparison and `IS`; `IN`, `LIKE`, `BETWEEN`, `REGEXP`;
+//! `|`; `&`; shifts; `+ -`; `* / DIV % MOD`; `^`; `||` under PIPES_AS_CONCAT; unary `- + ~ !`, `BINARY`;
+//! `COLLATE`, `->`.
 
 pub(crate) mod function;
 pub(crate) mod interval;
@@ -16,7 +17,7 @@ use super::cursor::{Mark, Parser};
 use crate::ast::{BinaryOp, ColumnName, Expr, Literal, Query, TemporalKind, Truth, TypeName, UnaryOp};
 use crate::lexer::Tok;
 
-/// Binding powers of the levels above.
+/// Binding powers of the precedence levels.
 pub(crate) mod prec {
     pub const OR: u8 = 1;
     pub const XOR: u8 = 2;
@@ -31,28 +32,40 @@ pub(crate) mod prec {
     pub const MUL: u8 = 12;
     pub const BIT_XOR: u8 = 13;
     pub const CONCAT: u8 = 14;
-    /// Nothing infix.
+    /// Higher than any infix operator.
     pub const SIMPLE: u8 = 15;
 }
 
-/// An infix operator as found in the text.
+/// An infix operator with its binding power.
 enum Infix {
     Binary(BinaryOp, u8),
-    /// One of the word operators of the predicate level, or IS.
+    /// IS, or a predicate keyword such as IN or LIKE.
     Predicate(u8),
 }
 
 impl<'a> Parser<'a> {
-    /// A whole expression.
+    /// Parses a complete expression.
+    ///
+    /// # Errors
+    ///
+    /// Returns a syntax error, or `TooDeep` if the expression is nested too deeply.
     pub fn expr(&mut self) -> Result<Expr> {
         self.expr_prec(prec::OR)
     }
 
-    /// An expression without comparison or logic: what BETWEEN's bounds and the like are.
+    /// Parses an expression without comparison or logical operators (MySQL's `bit_expr`), such as a bound of
+    /// BETWEEN.
+    ///
+    /// # Errors
+    ///
+    /// Returns a syntax error if the input does not match this rule.
     pub fn bit_expr(&mut self) -> Result<Expr> {
         self.expr_prec(prec::BIT_OR)
     }
 
+    /// # Errors
+    ///
+    /// Returns a syntax error if the input does not match this rule.
     pub fn expr_list(&mut self) -> Result<Vec<Expr>> {
         self.comma_list(Self::expr)
     }
@@ -88,7 +101,7 @@ impl<'a> Parser<'a> {
         Ok(left)
     }
 
-    /// The operator at the current token if it binds at least as tightly as `min`. Consumes nothing.
+    /// Returns the operator at the current token if it binds at least as tightly as `min`. Consumes nothing.
     fn infix(&self, min: u8) -> Option<Infix> {
         let (op, power) = match self.tok.kind {
             Tok::Word => return self.word_infix(min),
@@ -150,7 +163,7 @@ impl<'a> Parser<'a> {
         (power >= min).then_some(infix)
     }
 
-    /// All operands of `a AND b AND …`, joined as a balanced tree.
+    /// Parses a chain such as `a AND b AND …` into a balanced tree.
     #[inline(never)]
     fn logic_chain(&mut self, first: Expr, op: BinaryOp, power: u8) -> Result<Expr> {
         let mut operands = vec![first];
@@ -264,7 +277,11 @@ impl<'a> Parser<'a> {
         Ok(Expr::InList { expr, list, negated })
     }
 
-    /// A primary with its prefixes and the tightest postfixes.
+    /// Parses a primary expression with its unary prefix and postfix operators.
+    ///
+    /// # Errors
+    ///
+    /// Returns a syntax error if the input does not match this rule.
     #[inline(never)]
     pub fn simple_expr(&mut self) -> Result<Expr> {
         let op = match self.tok.kind {
@@ -333,7 +350,11 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// A number, string, hexadecimal or bit literal.
+    /// Parses a number, string, hexadecimal or bit literal.
+    ///
+    /// # Errors
+    ///
+    /// Returns a syntax error if the current token is not a literal.
     #[inline(never)]
     pub fn literal(&mut self, charset: Option<String>) -> Result<Literal> {
         let kind = self.tok.kind;
@@ -393,7 +414,7 @@ impl<'a> Parser<'a> {
         self.name_primary()
     }
 
-    /// Literals and constructs that start with a word of their own; nothing if the word is a name.
+    /// Parses a literal or construct that starts with a keyword. Returns `None` if the word is an identifier.
     #[inline(never)]
     fn keyword_primary(&mut self) -> Result<Option<Expr>> {
         let word = self.bytes(self.tok);
@@ -468,7 +489,8 @@ impl<'a> Parser<'a> {
         Ok(Expr::Case { operand, whens, else_ })
     }
 
-    /// The query in the parentheses opened at `mark`, where what looked like a value there is only its first part: `((SELECT …) UNION …)`.
+    /// Reparses from `mark` as a query if `first` turns out to be only its first operand, as in `((SELECT …)
+    /// UNION …)`.
     fn query_begun_by(&mut self, first: &Expr, mark: Mark<'a>) -> Result<Option<Box<Query>>> {
         let goes_on = self.is_any(&["UNION", "EXCEPT", "INTERSECT", "ORDER", "LIMIT"]);
         if !matches!(first, Expr::Subquery(_)) || !goes_on {
@@ -515,7 +537,7 @@ impl<'a> Parser<'a> {
         let expr = match kind {
             Some(kind) => {
                 let value = self.string()?;
-                // What is no such value stays a text.
+                // An invalid temporal value remains a string.
                 match is_temporal(kind, &value) {
                     true => Expr::Literal(Literal::Temporal { kind, value }),
                     false => Expr::Literal(Literal::str(value)),
@@ -528,6 +550,10 @@ impl<'a> Parser<'a> {
     }
 
     /// `[[schema.]table.]column`
+    ///
+    /// # Errors
+    ///
+    /// Returns a syntax error if the input does not match this rule.
     pub fn column_name(&mut self) -> Result<ColumnName> {
         let first = self.ident()?;
         match self.column_rest(first)? {
@@ -536,7 +562,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// The rest of a column's name after its first part.
+    /// Parses the rest of a column name after its first part.
     #[inline(never)]
     fn column_rest(&mut self, first: String) -> Result<Expr> {
         let mut parts = vec![first];
@@ -550,7 +576,7 @@ impl<'a> Parser<'a> {
         Ok(Expr::Column(ColumnName { schema, table, name }))
     }
 
-    /// A column, or a call of a function with an ordinary name.
+    /// Parses a column reference or an ordinary function call.
     #[inline(never)]
     fn name_primary(&mut self) -> Result<Expr> {
         let token = self.tok;
@@ -572,7 +598,7 @@ impl<'a> Parser<'a> {
     }
 }
 
-/// A balanced tree over operands that arrive from left to right.
+/// Builds a balanced tree from operands in left-to-right order.
 fn balance(operands: &mut std::vec::IntoIter<Expr>, op: BinaryOp) -> Expr {
     fn build(operands: &mut std::vec::IntoIter<Expr>, count: usize, op: BinaryOp) -> Expr {
         if count == 1 {
@@ -587,7 +613,7 @@ fn balance(operands: &mut std::vec::IntoIter<Expr>, op: BinaryOp) -> Expr {
     build(operands, count, op)
 }
 
-/// Does a text read as a literal of this kind?
+/// Returns true if `text` is a valid temporal literal of this kind.
 fn is_temporal(kind: TemporalKind, text: &str) -> bool {
     let parsed = parse_datetime(text, DateRules::fuzzy()).filter(|parsed| !parsed.truncated);
     match kind {

@@ -7,7 +7,11 @@ use crate::grammar::cursor::Parser;
 use crate::lexer::{Tok, Token};
 
 impl Parser<'_> {
-    /// The name in a user variable's token, without `@` and quotes; empty for a lone `@`.
+    /// Returns the name in a user variable token, without the `@` and quotes. A bare `@` has an empty name.
+    ///
+    /// # Errors
+    ///
+    /// Returns a syntax error if the name is not valid UTF-8.
     pub fn user_var_name(&self, token: Token) -> Result<String> {
         let bytes = &self.bytes(token)[1..];
         let name = match bytes.first() {
@@ -20,6 +24,11 @@ impl Parser<'_> {
         String::from_utf8(name).map_err(|_| self.error_at(token.start))
     }
 
+    /// Parses `@name` or `@name := expr`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the name is not valid UTF-8 or the assigned expression does not parse.
     #[inline(never)]
     pub fn user_var(&mut self) -> Result<Expr> {
         let token = self.bump();
@@ -33,6 +42,11 @@ impl Parser<'_> {
         Ok(Expr::UserVar(name))
     }
 
+    /// Parses `@@[scope.]name`.
+    ///
+    /// # Errors
+    ///
+    /// Returns a syntax error if an identifier is missing.
     #[inline(never)]
     pub fn system_var(&mut self) -> Result<Expr> {
         self.bump();

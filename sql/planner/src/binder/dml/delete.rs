@@ -1,4 +1,4 @@
-//! DELETE.
+//! Binding of DELETE.
 
 use crate::binder::Binder;
 use crate::plan::TableAction;

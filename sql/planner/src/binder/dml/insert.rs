@@ -1,4 +1,4 @@
-//! INSERT and REPLACE.
+//! Binding of INSERT and REPLACE.
 
 use std::collections::HashSet;
 use std::rc::Rc;
@@ -15,7 +15,12 @@ use rutile_catalog::privilege::Privileges;
 use rutile_error::{Error, Result};
 use rutile_parser::ast;
 
-/// What LOAD DATA fills.
+/// Resolves the target table of LOAD DATA.
+///
+/// # Errors
+///
+/// Fails if the table does not exist, a privilege is missing, or the target is a view that is not insertable
+/// or whose check option needs a subquery.
 pub fn load_target(load: &ast::LoadData, ctx: BindContext<'_>) -> Result<InsertTarget> {
     let refused = || Error::not_supported("LOAD DATA into a view that checks rows by a subquery");
     let name = |target: &ast::LoadTarget| match target {
@@ -38,7 +43,7 @@ pub fn load_target(load: &ast::LoadData, ctx: BindContext<'_>) -> Result<InsertT
     Ok(InsertTarget { db, table, name, columns, view })
 }
 
-/// More ids than the columns of two rows take.
+/// Upper bound on the column ids of two rows (the existing row and the new row).
 const ROW_IDS_MAX: usize = 4096;
 
 impl Binder<'_> {
@@ -88,8 +93,8 @@ impl Binder<'_> {
         })
     }
 
-    /// What is inserted into: the table, or the one behind the view. The first ids from now on are the table's columns by offset, the
-    /// next ones the new row's.
+    /// Resolves the target of an insert: a table, or the base table of a view. Reserves the first column ids
+    /// for the table's columns by offset, and the following ones for the new row.
     pub(crate) fn insert_target(
         &mut self,
         name: &ast::ObjectName,
@@ -103,7 +108,7 @@ impl Binder<'_> {
             return Err(access.denied_database(&db));
         }
         if listed.is_none() {
-            // As for `*`: the whole table is refused where one of its columns is.
+            // As for `*`, access to the table is denied if any of its columns is denied.
             let columns = table.public_columns().map(|(_, column)| column.name.as_str());
             if access.check_columns(Privileges::INSERT, &db, &table.name, columns).is_err() {
                 return Err(access.denied(Privileges::INSERT, &table.name));
@@ -163,8 +168,9 @@ impl Binder<'_> {
         Ok(bound)
     }
 
-    /// The generated columns whose values do not count, with a warning each: without strict mode, in which dumps by MariaDB's mysqldump
-    /// are read. They have values for all columns.
+    /// Returns the generated columns whose supplied values are ignored, and raises a warning for each. This
+    /// applies only outside strict mode, so that dumps from MariaDB's mysqldump, which have values for all
+    /// columns, can be loaded.
     fn ignored_columns(&self, rows: &[Vec<ast::Expr>], columns: &[usize], table: &TableInfo) -> Vec<usize> {
         let eval = &self.ctx.statement.eval;
         if eval.sql_mode.is_strict() {
@@ -281,7 +287,7 @@ impl Binder<'_> {
     }
 }
 
-/// The columns of the row that is inserted into, under the names they have in the statement, with ids by offset from `first`.
+/// Returns the target's columns under their names in the statement, with ids by offset from `first`.
 fn named_columns(target: &InsertTarget<LogicalPlan>, alias: &str, first: usize) -> Vec<(OutputColumn, bool)> {
     let columns = target.columns.iter().map(|column| {
         let info = &target.table.columns[column.offset];
@@ -295,7 +301,7 @@ fn named_columns(target: &InsertTarget<LogicalPlan>, alias: &str, first: usize) 
     columns.collect()
 }
 
-/// Generated columns take no values but DEFAULT.
+/// Fails if the column is generated, as generated columns accept only DEFAULT.
 pub(crate) fn refuse_value(table: &TableInfo, offset: usize) -> Result<()> {
     let column = &table.columns[offset];
     match column.generated {
@@ -304,7 +310,8 @@ pub(crate) fn refuse_value(table: &TableInfo, offset: usize) -> Result<()> {
     }
 }
 
-/// The columns of the source's tables that ON DUPLICATE KEY UPDATE names. Rows that were grouped, made distinct or united have none.
+/// Returns the columns of the source query's tables that ON DUPLICATE KEY UPDATE references. There are none
+/// if the query uses GROUP BY, DISTINCT or a set operation.
 fn read_on_duplicate(
     insert: &ast::Insert,
     query: &ast::Query,
@@ -335,7 +342,7 @@ fn read_on_duplicate(
     named
 }
 
-/// The query with these columns at the end of its list.
+/// Returns `query` with the columns in `named` appended to its select list.
 fn also_selecting(query: &ast::Query, named: &[ast::ColumnName]) -> ast::Query {
     let mut query = query.clone();
     if let ast::SetExpr::Select(select) = &mut query.body {

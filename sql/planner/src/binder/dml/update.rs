@@ -1,4 +1,5 @@
-//! UPDATE, and what it shares with DELETE: a reader whose output begins with whole rows of the targets.
+//! Binding of UPDATE, and the part shared with DELETE: a reader plan whose output starts with the complete
+//! rows of the target tables.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -17,7 +18,7 @@ use rutile_catalog::privilege::Privileges;
 use rutile_error::{Error, Result};
 use rutile_parser::ast;
 
-/// The rows a statement changes, before they are put in the targets' order.
+/// The rows that a DML statement modifies, before their columns are arranged by target.
 pub(crate) struct Source {
     pub plan: LogicalPlan,
     pub chain: Rc<ScopeChain>,
@@ -94,7 +95,7 @@ impl Binder<'_> {
         Ok(UpdatePlan { reader, targets, assignments, checks, ignore: update.ignore })
     }
 
-    /// FROM and WHERE of a statement that changes rows.
+    /// Binds the FROM and WHERE clauses of UPDATE or DELETE.
     pub(crate) fn bind_source(
         &mut self,
         from: &[ast::TableRef],
@@ -139,7 +140,8 @@ impl Binder<'_> {
         Ok(())
     }
 
-    /// Puts the targets' whole rows first, then the other columns the assignments use.
+    /// Builds the reader plan: the complete rows of the targets, followed by the other columns that the
+    /// assignments use.
     pub(crate) fn reader(
         &mut self,
         source: Source,
@@ -169,7 +171,8 @@ impl Binder<'_> {
     }
 }
 
-/// A table that is updated under two names keeps its primary key and its partition: neither would know where the other has put the row.
+/// Rejects changes to the primary key or partitioning columns of a table that is updated under two aliases,
+/// because one update would move the row that the other refers to.
 fn check_updated_twice(scans: &[Scan], targets: &[usize], assignments: &[Assignment]) -> Result<()> {
     let moves = |target: usize| {
         let table = &scans[targets[target]].table;
@@ -192,7 +195,7 @@ fn check_updated_twice(scans: &[Scan], targets: &[usize], assignments: &[Assignm
     Ok(())
 }
 
-/// The scan that computes a column, and the column's offset in its table.
+/// Returns the index of the scan that produces a column, and the column's offset in its table.
 pub(crate) fn owner(scans: &[Scan], id: ColumnId) -> Option<(usize, usize)> {
     scans.iter().enumerate().find_map(|(i, scan)| Some((i, scan.offsets[scan.schema.position(id)?])))
 }

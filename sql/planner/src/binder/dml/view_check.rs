@@ -1,4 +1,4 @@
-//! WITH CHECK OPTION: the conditions of views, judged by the rows that are written through them.
+//! WITH CHECK OPTION: binds the conditions of views as checks on the rows written through them.
 
 use rutile_expr::Expr;
 
@@ -10,7 +10,7 @@ use crate::plan::logical::{LogicalPlan, Scan};
 use crate::plan::schema::ColumnId;
 use rutile_error::{Error, Result};
 
-/// A condition that the rows of a view meet, with the subqueries in it that depend on the row.
+/// A view's condition, with its correlated subqueries.
 #[derive(Debug, Clone)]
 pub(crate) struct Condition {
     expr: Expr,
@@ -18,7 +18,7 @@ pub(crate) struct Condition {
 }
 
 impl Binder<'_> {
-    /// Conditions of the view being bound that its rows meet.
+    /// Records conditions of the view being bound, if its rows may be modified.
     pub(crate) fn note_conditions(&mut self, conditions: &[Expr], applies: &[PendingApply]) {
         if self.purpose != Purpose::Change || self.views.is_empty() {
             return;
@@ -30,7 +30,8 @@ impl Binder<'_> {
         }
     }
 
-    /// What is asked of the changed rows of these scans. Through one view rows of one table can be changed.
+    /// Builds the checks for the modified rows of the target scans. Only one base table can be modified
+    /// through a view.
     pub(crate) fn view_checks(
         &mut self,
         scans: &[Scan],
@@ -56,7 +57,8 @@ impl Binder<'_> {
         Ok(checks)
     }
 
-    /// A condition over the row that is inserted. The other tables of a join view have none for it.
+    /// Builds a check over the inserted row. A condition that references another table of a join view
+    /// evaluates to NULL.
     pub(crate) fn check_of_new_row(
         &mut self,
         condition: &Condition,
@@ -71,7 +73,8 @@ impl Binder<'_> {
         check.planned(&offset, &mut Ok)
     }
 
-    /// A condition over the columns of these scans; what its subqueries take from the row comes as parameters.
+    /// Builds a check over the columns of `scans`. Correlated columns are passed to its subqueries as
+    /// parameters.
     fn row_check(&mut self, condition: &Condition, scans: &[Scan]) -> Result<RowCheck<LogicalPlan>> {
         let mut expr = condition.expr.clone();
         let mut subqueries = Vec::with_capacity(condition.applies.len());

@@ -1,4 +1,4 @@
-//! Expressions: names become columns, functions get their types, and implicit casts appear.
+//! Binding of expressions: resolves column names, infers function types and inserts implicit casts.
 
 mod operand;
 
@@ -11,7 +11,7 @@ use rutile_parser::ast;
 use rutile_parser::ast::{BinaryOp, Truth, UnaryOp};
 
 impl Binder<'_> {
-    /// Binds an expression that must be one value.
+    /// Binds a scalar expression.
     pub(super) fn bind_expr(&mut self, expr: &ast::Expr, names: &mut ExprScope<'_>) -> Result<Expr> {
         use ast::Expr as E;
         match expr {
@@ -85,7 +85,7 @@ impl Binder<'_> {
         }
     }
 
-    /// The forms that are functions with a syntax of their own.
+    /// Binds function calls, including functions with special syntax.
     fn bind_function_like(&mut self, expr: &ast::Expr, names: &mut ExprScope<'_>) -> Result<Expr> {
         use ast::Expr as E;
         match expr {
@@ -149,14 +149,14 @@ impl Binder<'_> {
             E::Default(None) => Err(Error::not_supported("DEFAULT here")),
             E::Values(name) => self.bind_values_of(name, names),
             E::Match { .. } => Err(Error::not_supported("MATCH ... AGAINST")),
-            other => Err(Error::internal(format!("no meaning for {other:?}"))),
+            other => Err(Error::internal(format!("cannot bind expression {other:?}"))),
         }
     }
 
-    /// A condition that is no subquery: any value is true unless it is 0 or NULL.
+    /// Binds a condition other than an IN subquery. Any value except 0 and NULL is true.
     pub(super) fn bind_truth(&mut self, expr: &ast::Expr, names: &mut ExprScope<'_>) -> Result<Expr> {
         let bound = self.bind_expr(expr, names)?;
-        // `day IS NULL` finds zero dates where the column cannot be NULL: a rule made for ODBC.
+        // As in MySQL, `IS NULL` on a NOT NULL date column matches zero dates, for ODBC compatibility.
         if let (ast::Expr::IsNull { negated: false, .. }, [column @ Expr::Column { field_type, .. }]) =
             (expr, bound.args())
             && field_type.not_null
@@ -169,10 +169,10 @@ impl Binder<'_> {
         Ok(bound)
     }
 
-    /// One value or the parts of a row constructor.
+    /// Binds a scalar, a row constructor or a row subquery as a list of values.
     pub(super) fn bind_row(&mut self, expr: &ast::Expr, names: &mut ExprScope<'_>) -> Result<Vec<Expr>> {
         match expr {
-            // Rows in rows compare as if they were one.
+            // Nested rows are flattened for comparison.
             ast::Expr::Row(parts) => {
                 let mut values = Vec::with_capacity(parts.len());
                 for part in parts {
@@ -188,7 +188,7 @@ impl Binder<'_> {
         }
     }
 
-    /// A function by name, with MySQL's type inference.
+    /// Builds a call of the named function, with MySQL's type inference.
     pub(super) fn call(&self, name: &str, args: Vec<Expr>) -> Result<Expr> {
         Ok(registry::resolve(&self.ctx.statement.eval, name, args)?)
     }
@@ -198,7 +198,7 @@ impl Binder<'_> {
     }
 
     fn bind_unary(&mut self, op: UnaryOp, expr: &ast::Expr, names: &mut ExprScope<'_>) -> Result<Expr> {
-        // A minus before digits belongs to the number: -9223372036854775808 is a BIGINT.
+        // A minus sign before digits is part of the literal, so -9223372036854775808 is a BIGINT.
         if let (UnaryOp::Neg, ast::Expr::Literal(ast::Literal::Int(value))) = (op, expr)
             && *value <= 1 << 63
         {
@@ -246,7 +246,7 @@ impl Binder<'_> {
         if op == BinaryOp::JsonUnquote { self.call("json_unquote", vec![result]) } else { Ok(result) }
     }
 
-    /// `(a, b) = (c, d)` and its kin, by columns.
+    /// Expands a row comparison such as `(a, b) = (c, d)` into column comparisons.
     fn compare_rows(&self, op: BinaryOp, left: Vec<Expr>, right: Vec<Expr>) -> Result<Expr> {
         if left.len() != right.len() {
             return Err(Error::OperandColumns { columns: left.len() });
@@ -264,7 +264,8 @@ impl Binder<'_> {
                 self.negate_if(op == BinaryOp::Ne, all)
             }
             _ => {
-                // The last columns decide with the operator itself, those before with its strict form or equality.
+                // Lexicographic order: the last column uses the operator itself, and earlier ones its strict
+                // form or equality.
                 let name = op_name(op);
                 let mut result = self.call(name, vec![l, r])?;
                 let strict = name.trim_end_matches('=');
@@ -343,7 +344,8 @@ impl Binder<'_> {
         self.case(bound, else_)
     }
 
-    /// What `CASE value WHEN other` compares: a JSON document counts as its text there, or as a number beside one.
+    /// Coerces an operand of `CASE value WHEN other`. A JSON value is compared as a number if `other` is
+    /// numeric, and as text otherwise.
     fn beside(&self, value: &Expr, other: &Expr) -> Expr {
         match value.field_type().tp == MysqlType::Json {
             false => value.clone(),
@@ -397,7 +399,7 @@ impl Binder<'_> {
                 return Ok(value);
             }
             "name_const" if args.len() == 2 => {
-                let [name, value] = &function.args[..] else { return Err(Error::internal("two arguments")) };
+                let [name, value] = &function.args[..] else { return Err(Error::internal("NAME_CONST expects two arguments")) };
                 if matches!(name, ast::Expr::Literal(ast::Literal::Null)) {
                     return Err(Error::ReservedSyntax);
                 }
@@ -435,7 +437,7 @@ impl Binder<'_> {
         }
     }
 
-    /// `VALUES(c)`: the row that was to be inserted.
+    /// Binds `VALUES(c)`, a column of the row that would have been inserted.
     fn bind_values_of(&mut self, name: &ast::ColumnName, names: &mut ExprScope<'_>) -> Result<Expr> {
         let column = names.chain.resolve(name, names.clause)?;
         Ok(match names.values_row {
@@ -447,7 +449,7 @@ impl Binder<'_> {
     }
 }
 
-/// The parts of a conjunction.
+/// Splits a conjunction into its conjuncts.
 pub(super) fn conjuncts(expr: &ast::Expr) -> Vec<&ast::Expr> {
     let mut parts = Vec::new();
     let mut open = vec![expr];
@@ -460,12 +462,12 @@ pub(super) fn conjuncts(expr: &ast::Expr) -> Vec<&ast::Expr> {
     parts
 }
 
-/// Bytes as errors show them: the first six, those beyond ASCII as digits.
+/// Formats the first six bytes in hexadecimal for an error message.
 fn shown_bytes(value: &[u8]) -> String {
     value.iter().take(6).map(|byte| format!("{byte:02X}")).collect()
 }
 
-/// What NAME_CONST gives a name: a literal, with a sign or a collation.
+/// Returns whether `value` is valid for NAME_CONST: a literal, optionally with a sign or collation.
 fn is_named_constant(value: &ast::Expr) -> bool {
     match value {
         ast::Expr::Literal(literal) => {
@@ -489,7 +491,7 @@ pub(super) fn unit_expr(unit: ast::IntervalUnit) -> Expr {
     Expr::string(unit.name(), Collation::Utf8mb4Bin)
 }
 
-/// The registry's name of an operator.
+/// Returns an operator's name in the function registry.
 fn op_name(op: BinaryOp) -> &'static str {
     match op {
         BinaryOp::IntDiv => "div",

@@ -1,4 +1,4 @@
-//! The leaves of expressions: literals, parameters, variables and columns.
+//! Binding of expression leaves: literals, parameters, variables and columns.
 
 use rutile_expr::Expr;
 use rutile_expr::convert;
@@ -32,7 +32,7 @@ impl Binder<'_> {
                 }
             }
             L::Str { value, charset: Some(charset) } => {
-                // The bytes as the client sent them.
+                // Recover the bytes that the client sent.
                 let client = self.ctx.statement.eval.client_charset;
                 match std::str::from_utf8(value) {
                     Ok(text) => self.introduced(&client.encode(text), charset)?,
@@ -55,7 +55,7 @@ impl Binder<'_> {
         })
     }
 
-    /// `_charset'…'`: the bytes are text of that character set.
+    /// Binds `_charset'…'`, interpreting the bytes as text in that character set.
     fn introduced(&self, value: &[u8], charset: &str) -> Result<Expr> {
         let charset = rutile_expr::types::Charset::from_name(charset)?;
         let collation = charset.default_collation();
@@ -104,7 +104,7 @@ impl Binder<'_> {
         let (value, ty): (Datum, FieldType) = self.ctx.statement.environment.variable(scope, name)?;
         let is_text = ty.is_string();
         let value = Expr::literal(value, ty);
-        // A text of the server's gives way to columns, but not to literals.
+        // A system constant has weaker coercibility than a column, but stronger than a literal.
         if is_text { self.call("system_value", vec![value]) } else { Ok(value) }
     }
 
@@ -113,7 +113,7 @@ impl Binder<'_> {
         match self.bind_own_column(name, names) {
             Err(error @ Error::BadField { .. }) if name.table.is_none() => {
                 let item = names.chain.outer_item(&name.name)?.ok_or(error)?;
-                // What passes through a derived table is a column like others.
+                // A window result that comes through a derived table is an ordinary column.
                 let computed = |id: &ColumnId| self.windowed.contains(id) && !names.chain.has_column(*id);
                 match item.columns().iter().any(computed) {
                     true => Err(Error::MisplacedWindowAlias { name: name.name.clone() }),
@@ -131,7 +131,7 @@ impl Binder<'_> {
         match names.chain.resolve(name, names.clause) {
             Ok(column) => Ok(column_expr(column)),
             Err(error @ Error::BadField { .. }) => {
-                // HAVING may aggregate what the select list computes of the grouping columns.
+                // HAVING may aggregate a select list item that is computed from the grouping columns.
                 let may_be_item = !names.in_aggregate || names.clause == Clause::Having;
                 let alias = match name.table.is_none() && may_be_item {
                     true => titled(names.items, name, names.clause)?,
@@ -151,7 +151,8 @@ impl Binder<'_> {
     }
 }
 
-/// HAVING sees grouping columns, then the select list, then columns that the select list names; others are unknown.
+/// Resolves a column in HAVING: first grouping columns, then select list titles, then selected columns. Other
+/// columns of this query are unknown.
 fn bind_having_column(name: &ast::ColumnName, names: &mut ExprScope<'_>) -> Result<Expr> {
     let local = names.chain.scope.find(name, Clause::Having)?;
     let group_ids =
@@ -182,7 +183,7 @@ fn bind_having_column(name: &ast::ColumnName, names: &mut ExprScope<'_>) -> Resu
     }
 }
 
-/// The item of a select list with a title, which may be the text of an expression.
+/// Finds a select list item by alias or title. The title may be the text of an expression.
 fn titled<'i>(items: &'i [Item], name: &ast::ColumnName, clause: Clause) -> Result<Option<&'i Item>> {
     let by_alias = crate::binder::query::select::find_item(items, name, clause)?;
     Ok(by_alias.or_else(|| items.iter().find(|item| same(&item.title, &name.name))))

@@ -1,4 +1,4 @@
-//! Aggregate calls of a query block, and which columns its groups determine.
+//! Binding of aggregate calls, and functional dependency analysis for ONLY_FULL_GROUP_BY.
 
 use std::collections::HashSet;
 use std::rc::Rc;
@@ -15,31 +15,31 @@ use crate::plan::schema::ColumnId;
 use rutile_error::{Error, Result};
 use rutile_parser::ast;
 
-/// What binding the clauses of a block has collected.
+/// Aggregate and window calls collected while binding the clauses of a query block.
 #[derive(Debug, Default)]
 pub(crate) struct Aggregates {
     pub calls: Vec<AggregateCall>,
     pub windows: Windows,
-    /// Columns below ANY_VALUE: not checked.
+    /// Columns inside ANY_VALUE, which are exempt from the ONLY_FULL_GROUP_BY check.
     pub any_value: HashSet<ColumnId>,
-    /// Values of subqueries inside aggregate arguments: computed before grouping.
+    /// Results of subqueries inside aggregate arguments; they are computed before grouping.
     pub applied_inside: Vec<ColumnId>,
     pub groupings: Vec<Groupings>,
     pub group_ids: Vec<ColumnId>,
     pub is_grouped: bool,
-    /// The columns as FROM names them.
+    /// The name scope of the FROM clause.
     pub scope: Rc<Scope>,
     pub has_group_by: bool,
 }
 
-/// A unique key of a table in the statement, by column ids.
+/// The unique keys and columns of one table in the statement, as column ids.
 #[derive(Debug)]
 pub(crate) struct TableKeys {
     pub keys: Vec<Vec<ColumnId>>,
     pub all: Vec<ColumnId>,
 }
 
-/// Whether a function name is an aggregate's.
+/// Returns whether `name` is an aggregate function.
 pub(crate) fn is_aggregate(name: &str) -> bool {
     const NAMES: [&str; 19] = [
         "avg",
@@ -66,7 +66,7 @@ pub(crate) fn is_aggregate(name: &str) -> bool {
 }
 
 impl Binder<'_> {
-    /// Binds an aggregate call; the expression is its output column.
+    /// Binds an aggregate call and returns a reference to its output column.
     pub(crate) fn bind_aggregate(
         &mut self,
         function: &ast::Function,
@@ -119,7 +119,7 @@ impl Binder<'_> {
             order_by.push(SortKey { expr, desc: item.desc });
         }
         let separator = function.separator.as_ref().map(|bytes| String::from_utf8_lossy(bytes).into_owned());
-        // MIN, MAX and the like see each value once anyway.
+        // DISTINCT does not affect the result of MIN, MAX, BIT_AND and BIT_OR.
         let distinct = function.distinct && !matches!(name.as_str(), "min" | "max" | "bit_and" | "bit_or");
         let ty = self.aggregate_type(rutile_expr::agg::AggregateCall {
             name: name.clone(),
@@ -132,7 +132,8 @@ impl Binder<'_> {
         Ok(AggregateCall { name, args, distinct, order_by, separator, output })
     }
 
-    /// `column = f(sources)` for equalities that every row of the plan satisfies, and computed columns of derived tables.
+    /// Collects functional dependencies `column = f(sources)` from equalities that hold for every row of the
+    /// plan and from computed columns of derived tables.
     fn collect_equalities(&self, plan: &LogicalPlan, found: &mut Vec<(ColumnId, Vec<ColumnId>)>) {
         match plan {
             LogicalPlan::Filter { input, predicates } => {
@@ -177,7 +178,7 @@ impl Binder<'_> {
                 self.collect_equalities(input, found);
             }
             LogicalPlan::Apply(apply) => self.collect_equalities(&apply.outer, found),
-            // The first reading has the ids of the expression itself.
+            // The first reference uses the column ids of the CTE's own plan.
             LogicalPlan::CteRead(read) => {
                 let CteRows::All(cte) = read.rows_of else { return };
                 let inside = &self.bound_ctes[cte].plan;
@@ -194,7 +195,8 @@ impl Binder<'_> {
         }
     }
 
-    /// Of an outer join's optional side: what holds there holds for rows that agree in whether there is a partner, too.
+    /// Collects dependencies from the nullable side of an outer join. They hold only among rows that all
+    /// match or all do not, so the preserved side's join columns are added to their sources.
     fn collect_optional(
         &self,
         certain: &LogicalPlan,
@@ -216,8 +218,8 @@ impl Binder<'_> {
         }
     }
 
-    /// The columns that are the same in all rows of a group: the grouping columns and what follows from them by keys and
-    /// equalities.
+    /// Returns the columns that are constant within a group: the grouping columns and those that functionally
+    /// depend on them through keys and equalities.
     pub(crate) fn determined_columns(&self, plan: &LogicalPlan, group: &[Expr]) -> HashSet<ColumnId> {
         let mut determined: HashSet<ColumnId> = group
             .iter()

@@ -1,4 +1,4 @@
-//! ORDER BY of a SELECT DISTINCT by what the select list does not show.
+//! SELECT DISTINCT with ORDER BY keys that are not in the select list.
 
 use rutile_expr::{Expr, SqlMode};
 
@@ -10,8 +10,8 @@ use crate::plan::schema::{OutputColumn, Schema};
 use rutile_error::{Error, Result};
 
 impl Binder<'_> {
-    /// Whether distinct rows can be ordered by a key that is none of their columns: it is made of them, and now says so. Otherwise it
-    /// belongs to any one of the equal rows, which ONLY_FULL_GROUP_BY refuses.
+    /// Tries to rewrite a sort key in terms of the select list and returns whether that succeeded. Otherwise
+    /// the key comes from an arbitrary row among the duplicates, which ONLY_FULL_GROUP_BY rejects.
     pub(crate) fn orders_distinct(
         &self,
         key: &mut SortKey,
@@ -31,7 +31,7 @@ impl Binder<'_> {
             key.expr = made;
             return Ok(true);
         }
-        // A subquery's value is the same for equal rows if those have all that it reads of them.
+        // Duplicate rows yield the same subquery result if all of its correlated columns are selected.
         let is_hidden = |id: &usize| !is_shown(id);
         if strict && sources(made.columns(), plan).iter().any(is_hidden) {
             let hidden = sources(key.expr.columns(), plan).into_iter().find(is_hidden);
@@ -41,7 +41,7 @@ impl Binder<'_> {
     }
 }
 
-/// Distinct rows by their first columns, each with the other columns of any one row.
+/// Deduplicates rows on `selected`, taking the `others` columns from an arbitrary row of each group.
 pub(crate) fn first_of_each(
     plan: LogicalPlan,
     shown: &[OutputColumn],
@@ -61,7 +61,7 @@ pub(crate) fn first_of_each(
     LogicalPlan::Aggregate(Aggregate { input: Box::new(plan), group, calls, schema: Schema::new(columns) })
 }
 
-/// Whether an expression has the result of an aggregate function in it.
+/// Returns whether `expr` references the result of an aggregate function.
 fn sees_aggregate(expr: &Expr, plan: &LogicalPlan) -> bool {
     match plan {
         LogicalPlan::Filter { input, .. } => sees_aggregate(expr, input),
@@ -73,7 +73,8 @@ fn sees_aggregate(expr: &Expr, plan: &LogicalPlan) -> bool {
     }
 }
 
-/// The columns that a value is made of: for the result of a subquery those that the subquery reads of its surroundings.
+/// Returns the source columns of a value, replacing each subquery result by that subquery's correlated
+/// columns.
 fn sources(mut columns: Vec<usize>, plan: &LogicalPlan) -> Vec<usize> {
     match plan {
         LogicalPlan::Filter { input, .. } => sources(columns, input),

@@ -1,4 +1,4 @@
-//! FROM: tables, derived tables, common table expressions and joins.
+//! Binding of the FROM clause: tables, derived tables, common table expressions and joins.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -20,17 +20,17 @@ use rutile_catalog::privilege::Privileges;
 use rutile_error::{Error, Result};
 use rutile_parser::ast;
 
-/// Tables that one FROM clause may join.
+/// Maximum number of tables in one FROM clause.
 const TABLES_MAX: usize = 61;
 
-/// A FROM clause bound: what computes its rows, and the names it puts in scope.
+/// A bound FROM clause: the plan that produces its rows, and the names it brings into scope.
 pub(crate) struct From {
     pub plan: LogicalPlan,
     pub scope: Scope,
 }
 
 impl Binder<'_> {
-    /// Binds a FROM clause: a cross join of all it lists.
+    /// Binds a FROM clause as the cross join of its table references.
     pub(crate) fn bind_from(
         &mut self,
         refs: &[ast::TableRef],
@@ -40,7 +40,8 @@ impl Binder<'_> {
         if from.scope.tables.len() > TABLES_MAX { Err(Error::TooManyTables) } else { Ok(from) }
     }
 
-    /// `before` has the columns of what stands further left in the clause, as far as a LATERAL one of these needs them.
+    /// Binds a list of table references. `before` holds the columns of the tables to their left, for LATERAL
+    /// references.
     fn bind_list(
         &mut self,
         refs: &[ast::TableRef],
@@ -70,7 +71,8 @@ impl Binder<'_> {
             ast::TableRef::Table(factor) => self.bind_table(factor),
             ast::TableRef::Derived { query, alias, columns, lateral } => {
                 let beside = || Rc::new(ScopeChain::new(before.clone(), outer.cloned()));
-                // Without LATERAL it sees the queries around its own one, not its neighbours.
+                // Without LATERAL, a derived table sees the enclosing queries but not the tables in the same
+                // FROM clause.
                 let chain = if *lateral { Some(beside()) } else { outer.cloned() };
                 let plan = self.bind_query(query, chain.as_ref())?;
                 derived(plan, alias, columns)
@@ -85,7 +87,7 @@ impl Binder<'_> {
         }
     }
 
-    /// What is joined with `left`.
+    /// Binds the right side of a join with `left`.
     fn bind_right(
         &mut self,
         left: &From,
@@ -146,8 +148,9 @@ impl Binder<'_> {
         Ok(From { plan: LogicalPlan::Scan(scan), scope })
     }
 
-    /// The database's name and the table behind a name; errors 1046, 1049 and 1146. Before it says whether there is such a table it
-    /// looks whether the account may use it for one of the things asked for (1142).
+    /// Resolves a table name to its database name and table; fails with error 1046, 1049 or 1146. To avoid
+    /// revealing whether the table exists, it first checks that the account has one of the privileges in
+    /// `one_of` (1142).
     pub(crate) fn resolve_table(
         &self,
         name: &ast::ObjectName,
@@ -176,7 +179,7 @@ impl Binder<'_> {
         Ok((entry.info.name.clone(), Arc::clone(table)))
     }
 
-    /// A scan of all columns that can be read.
+    /// Creates a scan of all readable columns.
     pub(crate) fn scan_table(&mut self, db: &str, table: &Arc<TableInfo>, alias: &str) -> Scan {
         let offsets: Vec<usize> = table.read_columns().map(|(offset, _)| offset).collect();
         let columns: Vec<OutputColumn> =
@@ -201,7 +204,7 @@ impl Binder<'_> {
         }
     }
 
-    /// The generated columns that indexes begin with or contain, over the columns of a scan.
+    /// Binds the expressions of indexed generated columns over the columns of a scan.
     fn computed_keys(
         &mut self,
         table: &TableInfo,
@@ -216,7 +219,7 @@ impl Binder<'_> {
         for (offset, column) in offsets.iter().zip(columns) {
             if let Some(generated) = &table.columns[*offset].generated
                 && in_index(*offset)
-                // What cannot be bound any more is no use for a query, and no reason to refuse it.
+                // An expression that no longer binds is skipped; it must not fail the query.
                 && let Ok(expr) = self.bind_default(&generated.expr, columns.iter().cloned())
             {
                 computed.push((column.id, expr));
@@ -225,7 +228,8 @@ impl Binder<'_> {
         computed
     }
 
-    /// Adds the rows' keys to a scan; for UPDATE and DELETE it gives whole rows, columns that are not public included.
+    /// Adds the row key to a scan. For UPDATE and DELETE, also adds the non-public columns, so that the scan
+    /// returns complete rows.
     fn add_row_key(&mut self, scan: &mut Scan) {
         let table = Arc::clone(&scan.table);
         let mut columns = scan.schema.columns.clone();
@@ -243,7 +247,7 @@ impl Binder<'_> {
         scan.schema = Schema::new(columns);
     }
 
-    /// Remembers the unique keys of a scan, for functional dependencies.
+    /// Records the unique keys of a scan for functional dependency analysis.
     fn note_keys(&mut self, scan: &Scan) {
         let column = |offset: usize| {
             let place = scan.offsets.iter().position(|o| *o == offset)?;
@@ -282,7 +286,7 @@ impl Binder<'_> {
     ) -> Result<From> {
         let left = self.bind_table_ref(&node.left, outer, before)?;
         let right = match node.kind {
-            // It cannot depend on rows that it decides about.
+            // The preserved side of a right join cannot depend on the nullable side.
             ast::JoinKind::Right => self.bind_table_ref(&node.right, outer, before)?,
             _ => self.bind_right(&left, &node.right, outer, before)?,
         };
@@ -323,7 +327,8 @@ impl Binder<'_> {
         }
     }
 
-    /// A join whose condition has subqueries that depend on the row: on a side that has all they need.
+    /// Binds a join whose condition has correlated subqueries. Each is evaluated on the side that provides
+    /// all of its columns, if there is one.
     fn join_with_subqueries(
         &mut self,
         mut left: From,
@@ -342,7 +347,7 @@ impl Binder<'_> {
                 (_, 0) => left.plan = self.apply(left.plan, apply)?,
                 (0, _) => right.plan = self.apply(right.plan, apply)?,
                 _ if kind == JoinKind::Inner => above.push(apply),
-                // The optional side then depends on the other, as a LATERAL table does.
+                // The nullable side then depends on the preserved side, like a LATERAL table.
                 _ if kind == JoinKind::Right => left.plan = self.apply(left.plan, apply)?,
                 _ => right.plan = self.apply(right.plan, apply)?,
             }
@@ -358,7 +363,7 @@ impl Binder<'_> {
         Ok(joined)
     }
 
-    /// Equal values of the named columns on both sides, which `*` shows once and first.
+    /// Binds a USING or NATURAL join: an equi-join on the named columns, which `*` lists once and first.
     fn join_using(
         &mut self,
         left: From,
@@ -370,7 +375,7 @@ impl Binder<'_> {
         let mut filter = Vec::new();
         let mut merged = Vec::new();
         let mut pairs = Vec::new();
-        // They come in the order of the table that is read first.
+        // The join columns are ordered as in the left table (the right table for a right join).
         let first = if kind == JoinKind::Right { &right.scope } else { &left.scope };
         let mut names = names.to_vec();
         names.sort_by_key(|name| first.columns.iter().position(|column| same(&column.column.name, name)));
@@ -409,7 +414,7 @@ impl Binder<'_> {
             rest.push(column);
         }
         if kind == JoinKind::Right {
-            // As the left join of the tables the other way round.
+            // Order the columns as in the equivalent left join.
             rest.sort_by_key(|column| left_ids.contains(&column.column.id));
         }
         first.append(&mut rest);
@@ -418,7 +423,7 @@ impl Binder<'_> {
     }
 }
 
-/// Whether a derived table among these may use columns of what stands left of it.
+/// Returns whether the table reference contains a derived table that may reference columns to its left.
 fn has_lateral(table_ref: &ast::TableRef) -> bool {
     match table_ref {
         ast::TableRef::Table(_) => false,
@@ -429,7 +434,7 @@ fn has_lateral(table_ref: &ast::TableRef) -> bool {
     }
 }
 
-/// A query as a table: new names over the same columns.
+/// Wraps a query as a derived table, giving its columns new names.
 fn derived(plan: LogicalPlan, alias: &str, names: &[String]) -> Result<From> {
     let schema = plan.schema();
     if !names.is_empty() && names.len() != schema.len() {
@@ -496,7 +501,7 @@ fn index_hints(factor: &ast::TableFactor, table: &TableInfo) -> Result<Vec<Index
             ast::IndexHintKind::Force => IndexHintKind::Force,
             ast::IndexHintKind::Ignore => IndexHintKind::Ignore,
         };
-        // A hint for ordering or grouping alone does not bind the choice of the access path.
+        // A hint that is only FOR ORDER BY or FOR GROUP BY does not restrict the access path.
         if matches!(hint.scope, ast::IndexHintScope::All | ast::IndexHintScope::Join) {
             hints.push(IndexHint { kind, indexes: hint.indexes.clone() });
         }
@@ -504,7 +509,8 @@ fn index_hints(factor: &ast::TableFactor, table: &TableInfo) -> Result<Vec<Index
     Ok(hints)
 }
 
-/// The protocol's key flags: MySQL calls a column unique or multiple only where it leads the index.
+/// Returns a column's key flags for the wire protocol. MySQL sets the unique and multiple-key flags only on
+/// the first column of an index.
 fn key_flags(table: &TableInfo, offset: usize) -> KeyFlags {
     let column = &table.columns[offset];
     let mut flags = KeyFlags {

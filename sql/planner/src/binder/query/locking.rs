@@ -1,4 +1,5 @@
-//! `FOR UPDATE` and `FOR SHARE`: which tables' rows are locked, and where in the plan.
+//! `FOR UPDATE` and `FOR SHARE`: selects the tables whose rows are locked and places the Lock node in the
+//! plan.
 
 use super::limited;
 use crate::binder::scope::same;
@@ -9,7 +10,8 @@ use rutile_catalog::privilege::{Access, Privileges};
 use rutile_error::{Error, Result};
 use rutile_parser::ast;
 
-/// Marks the scans of a FROM clause that `FOR UPDATE [OF …]` names; `keys` are the row keys of all its tables.
+/// Marks the scans of a FROM clause that `FOR UPDATE [OF …]` applies to. `keys` are the row key columns of
+/// all its tables.
 pub(crate) fn lock_scans(
     plan: &mut LogicalPlan,
     locking: &ast::Locking,
@@ -60,7 +62,7 @@ pub(crate) fn lock_scans(
     }
 }
 
-/// Visits the scans that give one of these row keys.
+/// Visits the scans that produce one of the row key columns in `keys`.
 pub(crate) fn for_each_scan(
     plan: &mut LogicalPlan,
     keys: &[ColumnId],
@@ -73,7 +75,8 @@ pub(crate) fn for_each_scan(
     children_mut(plan).into_iter().for_each(|child| for_each_scan(child, keys, visit));
 }
 
-/// The first rows of a plan, locked. Where rows that others have locked are skipped, it is those left that are counted.
+/// Adds LIMIT and row locking to a plan. With SKIP LOCKED the limit is applied after locking, so that skipped
+/// rows do not count.
 pub(crate) fn locked(plan: LogicalPlan, limit: LimitClause, tables: Vec<LockedTable>) -> LogicalPlan {
     if tables.is_empty() {
         return limited(plan, limit);

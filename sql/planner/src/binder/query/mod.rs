@@ -1,4 +1,4 @@
-//! Query expressions: WITH, set operations, VALUES, and the ORDER BY and LIMIT around them.
+//! Binding of query expressions: WITH, set operations, VALUES, and their ORDER BY and LIMIT.
 
 pub(crate) mod aggregate;
 pub(crate) mod distinct;
@@ -32,18 +32,18 @@ pub(super) struct CteScope {
     pub name: String,
     pub columns: Vec<String>,
     pub(super) query: Rc<ast::Query>,
-    /// The queries around the one that defines it.
+    /// The scopes of the queries that enclose the defining query.
     outer: Option<Rc<ScopeChain>>,
-    /// How many expressions precede it and are visible in it.
+    /// Number of preceding CTEs that are visible in this one.
     pub(super) visible: usize,
-    /// Its number among the bound ones, once it has been read.
+    /// Index in `bound_ctes`, set by the first reference.
     bound: Cell<Option<usize>>,
-    /// What its name means within it; `None` without RECURSIVE.
+    /// State for resolving self-references; `None` without RECURSIVE.
     pub(super) itself: Option<RefCell<Itself>>,
 }
 
 impl Binder<'_> {
-    /// Binds a query with everything around it.
+    /// Binds a query expression, including its WITH, ORDER BY and LIMIT clauses.
     pub(super) fn bind_query(
         &mut self,
         query: &ast::Query,
@@ -53,14 +53,14 @@ impl Binder<'_> {
             return Err(Error::TooDeep);
         }
         self.ctx.statement.check_cancelled()?;
-        // The session takes the rows of an outermost INTO.
+        // The session handles INTO, which is valid only on the outermost query.
         if query.into.is_some() && (self.depth > 0 || outer.is_some()) {
             return Err(Error::MisplacedInto);
         }
         self.within(query, outer, &|binder| binder.bind_body(query, outer))
     }
 
-    /// Binds what stands within a query, whose own common table expressions are in scope there.
+    /// Runs `body` one nesting level deeper, with the query's common table expressions in scope.
     pub(super) fn within(
         &mut self,
         query: &ast::Query,
@@ -106,7 +106,7 @@ impl Binder<'_> {
         self.ctes.iter().rev().find(|cte| same(&cte.name, name)).cloned()
     }
 
-    /// One reading of a common table expression, which the first one binds.
+    /// Binds a reference to a common table expression. The first reference also binds the CTE's query.
     pub(super) fn read_cte(&mut self, cte: &CteScope) -> Result<CteRead> {
         let (number, schema) = match cte.bound.get() {
             Some(number) => (number, self.columns_again(number)),
@@ -135,7 +135,8 @@ impl Binder<'_> {
         Ok(CteRead { rows_of, name: cte.name.clone(), places, schema, outward, rows: 1.0 })
     }
 
-    /// The columns of an expression that is read once more, and its keys, under new ids.
+    /// Returns the columns of a CTE under new ids, for a further reference, and records its keys under those
+    /// ids.
     fn columns_again(&mut self, number: usize) -> SchemaRef {
         let before = self.bound_ctes[number].plan.schema().clone();
         let mut ids: HashMap<ColumnId, ColumnId> = HashMap::new();
@@ -198,8 +199,8 @@ impl Binder<'_> {
         }
     }
 
-    /// INTERSECT and EXCEPT: the distinct left rows with (without) an equal right one, NULL being equal to NULL. With ALL equal rows are
-    /// counted, and a row's partner is the one with its number.
+    /// Binds INTERSECT or EXCEPT as a null-safe semi or anti join of the distinct left rows. With ALL,
+    /// duplicate rows are numbered on both sides and matched by number.
     fn bind_set_join(
         &mut self,
         kind: JoinKind,
@@ -245,14 +246,14 @@ impl Binder<'_> {
         self.unite(all, left, right)
     }
 
-    /// The rows of two plans, as UNION gives them.
+    /// Builds the UNION of two plans.
     pub(super) fn unite(&mut self, all: bool, left: LogicalPlan, right: LogicalPlan) -> Result<LogicalPlan> {
         let (left, right, columns) = self.alike(left, right)?;
         let union = LogicalPlan::Union { inputs: vec![left, right], schema: Schema::new(columns) };
         Ok(if all { union } else { LogicalPlan::Distinct { input: Box::new(union) } })
     }
 
-    /// Both sides of a set operation brought to common types, and the columns of the result.
+    /// Casts both sides of a set operation to common types. Also returns the result columns.
     fn alike(
         &mut self,
         left: LogicalPlan,
@@ -270,7 +271,7 @@ impl Binder<'_> {
         Ok((self.cast_to(left, &columns)?, self.cast_to(right, &columns)?, columns))
     }
 
-    /// Brings a plan's columns to the types of `columns`.
+    /// Casts a plan's columns to the types of `columns`.
     fn cast_to(&mut self, plan: LogicalPlan, columns: &[OutputColumn]) -> Result<LogicalPlan> {
         let schema = plan.schema().clone();
         let same_types = schema
@@ -325,7 +326,7 @@ impl Binder<'_> {
         Ok(LogicalPlan::Values { rows: bound, schema: Schema::new(columns) })
     }
 
-    /// `DO expr, …`: evaluates and shows nothing.
+    /// Binds `DO expr, …`, which evaluates the expressions and returns no result.
     pub(super) fn bind_do(&mut self, exprs: &[ast::Expr]) -> Result<LogicalPlan> {
         let item = |expr: &ast::Expr| ast::SelectItem::Expr {
             expr: expr.clone(),
@@ -336,7 +337,7 @@ impl Binder<'_> {
         self.bind_select(&select, &[], LimitClause::default(), &[], None)
     }
 
-    /// ORDER BY and LIMIT over a set operation: names and numbers of its output columns.
+    /// Binds the ORDER BY and LIMIT of a set operation. Keys refer to its output columns by name or ordinal.
     pub(super) fn order_and_limit(
         &mut self,
         mut plan: LogicalPlan,
@@ -403,7 +404,7 @@ fn all_of(name: &ast::ObjectName) -> ast::Select {
     }
 }
 
-/// FOR UPDATE behind a set operation is about its last SELECT.
+/// Moves a locking clause that follows a set operation to its last SELECT.
 fn lock_last(body: &mut ast::SetExpr, clauses: &[ast::Locking]) {
     match body {
         ast::SetExpr::SetOp { right, .. } => lock_last(right, clauses),
@@ -418,7 +419,8 @@ fn lock_last(body: &mut ast::SetExpr, clauses: &[ast::Locking]) {
     }
 }
 
-/// What a column of a plan is computed by: that decides which side's collation a UNION takes.
+/// Returns the expression that computes a column of a plan. Its coercibility determines the collation of a
+/// UNION column.
 fn made_of(plan: &LogicalPlan, place: usize) -> Expr {
     match plan {
         LogicalPlan::Project { exprs, .. } => exprs[place].clone(),
@@ -430,7 +432,7 @@ fn made_of(plan: &LogicalPlan, place: usize) -> Expr {
             let mut all = inputs.iter().map(|input| made_of(input, place));
             let constant = all.all(|expr| expr.is_constant());
             let column = &schema.columns[place];
-            // NULL would say nothing about its character set.
+            // A NULL literal would not carry the character set.
             let stand_in = if column.ty.has_charset() { Datum::String("".into()) } else { Datum::Null };
             if constant { Expr::literal(stand_in, column.ty.clone()) } else { column_expr(column) }
         }
@@ -438,7 +440,7 @@ fn made_of(plan: &LogicalPlan, place: usize) -> Expr {
     }
 }
 
-/// Whether the first SELECT says SQL_CALC_FOUND_ROWS, about all rows of the statement.
+/// Returns whether the first SELECT has SQL_CALC_FOUND_ROWS, which applies to the whole statement.
 pub(super) fn counts_found_rows(body: &ast::SetExpr) -> bool {
     match body {
         ast::SetExpr::Select(select) => select.calc_found_rows,
@@ -448,7 +450,7 @@ pub(super) fn counts_found_rows(body: &ast::SetExpr) -> bool {
     }
 }
 
-/// Takes the word from the first SELECT: whoever still says it has no say.
+/// Clears SQL_CALC_FOUND_ROWS on the first SELECT. Any remaining occurrence is misplaced.
 pub(super) fn take_found_rows(body: &mut ast::SetExpr) {
     match body {
         ast::SetExpr::Select(select) => select.calc_found_rows = false,
@@ -458,7 +460,7 @@ pub(super) fn take_found_rows(body: &mut ast::SetExpr) {
     }
 }
 
-/// Puts a limit on a plan, unless there is none.
+/// Adds a Limit node on top of `plan`, unless `limit` is empty.
 pub(super) fn limited(plan: LogicalPlan, limit: LimitClause) -> LogicalPlan {
     if limit.count.is_none() && limit.offset.is_none() {
         return plan;
@@ -466,7 +468,7 @@ pub(super) fn limited(plan: LogicalPlan, limit: LimitClause) -> LogicalPlan {
     LogicalPlan::Limit { input: Box::new(plan), limit }
 }
 
-/// `ORDER BY 2`: a bare integer literal is the number of a select item.
+/// Returns the ordinal if `expr` is a bare integer literal, as in `ORDER BY 2`.
 pub(super) fn ordinal(expr: &ast::Expr) -> Option<u64> {
     match expr {
         ast::Expr::Literal(ast::Literal::Int(number)) => Some(*number),
@@ -474,7 +476,7 @@ pub(super) fn ordinal(expr: &ast::Expr) -> Option<u64> {
     }
 }
 
-/// The item with a number, from 1.
+/// Returns the item with the given one-based ordinal.
 pub(super) fn at_ordinal<T>(items: &[T], number: u64, clause: Clause) -> Result<&T> {
     usize::try_from(number)
         .ok()

@@ -1,7 +1,9 @@
-//! WITH RECURSIVE: query blocks that give the first rows, then such as make new rows of those.
+//! Binding of WITH RECURSIVE: seed query blocks produce the initial rows, and recursive blocks derive new
+//! rows from them.
 //!
-//! Which blocks read the expression itself shows when they are bound, one after the other: its columns are those of the blocks before
-//! the first such one. MySQL's rules for these blocks see to it that each new row can be looked at alone.
+//! The blocks are bound in order, which reveals the ones that reference the CTE. The CTE's columns are those
+//! of the blocks before the first recursive one. MySQL's restrictions on recursive blocks guarantee that each
+//! new row can be processed independently.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -15,39 +17,39 @@ use crate::plan::schema::{OutputColumn, Schema, SchemaRef};
 use rutile_error::{Error, Result};
 use rutile_parser::ast;
 
-/// New rows that a step finds, by estimate.
+/// Estimated number of new rows per iteration.
 const NEW_ROWS_GUESS: f64 = 10.0;
 
-/// What the name of a common table expression means within it.
+/// State for resolving a common table expression's references to itself.
 #[derive(Debug, Default)]
 pub(crate) struct Itself {
-    /// Its blocks are being bound.
+    /// Whether the CTE's blocks are being bound.
     open: bool,
     number: usize,
-    /// Its columns, as far as they are known.
+    /// The CTE's columns, once a seed block has been bound.
     columns: Option<SchemaRef>,
-    /// How deep the block stands that may read it: not in a subquery.
+    /// The nesting depth at which a self-reference is allowed; it must not be in a subquery.
     depth: usize,
     is_read: bool,
     is_union: bool,
 }
 
-/// A part of a UNION.
+/// One operand of a UNION.
 struct Block<'q> {
-    /// Joined to those before it by UNION DISTINCT.
+    /// Whether it is combined with the preceding operands by UNION DISTINCT.
     distinct: bool,
     body: &'q ast::SetExpr,
 }
 
 impl CteScope {
-    /// Whether its own blocks are being bound.
+    /// Returns whether the CTE's own blocks are being bound.
     pub(crate) fn is_open(&self) -> bool {
         self.itself.as_ref().is_some_and(|itself| itself.borrow().open)
     }
 }
 
 impl Binder<'_> {
-    /// Binds an expression that may read itself.
+    /// Binds a common table expression that may reference itself.
     pub(super) fn bind_recursive(
         &mut self,
         cte: &CteScope,
@@ -120,7 +122,7 @@ impl Binder<'_> {
         Ok(limited(LogicalPlan::Recursion(recursion), limit))
     }
 
-    /// The expression's columns as its rows are kept: any may be NULL later on.
+    /// Returns the CTE's columns as stored. All are nullable, because recursive blocks may produce NULL.
     fn columns_of(&mut self, cte: &CteScope, seed: &SchemaRef) -> SchemaRef {
         let columns = seed.columns.iter().enumerate().map(|(place, column)| {
             let name = cte.columns.get(place).unwrap_or(&column.name);
@@ -133,10 +135,10 @@ impl Binder<'_> {
         Schema::new(columns.collect())
     }
 
-    /// A block of the expression reads the expression.
+    /// Binds a CTE's reference to itself.
     pub(super) fn read_itself(&mut self, cte: &CteScope) -> Result<CteRead> {
         let name = cte.name.clone();
-        let Some(itself) = &cte.itself else { return Err(Error::internal("no recursion to read from")) };
+        let Some(itself) = &cte.itself else { return Err(Error::internal("self-reference in a non-recursive CTE")) };
         let mut itself = itself.borrow_mut();
         if !itself.is_union {
             return Err(Error::RecursionWithoutUnion { name });
@@ -153,13 +155,13 @@ impl Binder<'_> {
     }
 }
 
-/// The blocks of a chain of unions, in order.
+/// Collects the operands of a chain of unions, in order.
 fn collect_blocks<'q>(body: &'q ast::SetExpr, distinct: bool, blocks: &mut Vec<Block<'q>>) {
     match body {
         ast::SetExpr::SetOp { op: ast::SetOp::Union, all, left, right } => {
             collect_blocks(left, distinct, blocks);
             match &**right {
-                // Parentheses around more of the same change nothing.
+                // Parentheses around a UNION ALL can be flattened.
                 ast::SetExpr::Query(query) if is_plain(query) && unites_all(&query.body) => {
                     collect_blocks(&query.body, !all, blocks);
                 }
@@ -178,7 +180,7 @@ fn is_plain(query: &ast::Query) -> bool {
         && query.into.is_none()
 }
 
-/// Whether all of it is UNION ALL.
+/// Returns whether `body` has no set operation other than UNION ALL.
 fn unites_all(body: &ast::SetExpr) -> bool {
     match body {
         ast::SetExpr::SetOp { op, all, left, .. } => *op == ast::SetOp::Union && *all && unites_all(left),
@@ -186,7 +188,7 @@ fn unites_all(body: &ast::SetExpr) -> bool {
     }
 }
 
-/// Refuses blocks that need more than one new row at a time.
+/// Rejects recursive blocks that cannot process new rows one at a time.
 fn check_step(name: &str, number: usize, body: &ast::SetExpr, plan: &LogicalPlan) -> Result<()> {
     let sorts = match body {
         ast::SetExpr::Query(query) => !query.order_by.is_empty() || query.limit.is_some(),
@@ -202,7 +204,8 @@ fn check_step(name: &str, number: usize, body: &ast::SetExpr, plan: &LogicalPlan
     check_way(name, number, plan).map(|_| ())
 }
 
-/// Whether a plan reads the new rows; what stands above them must be able to work row by row, and they must be read first.
+/// Returns whether `plan` reads the CTE's new rows. Fails unless all operators above the reference work row
+/// by row and the reference is on the outer side of its joins.
 fn check_way(name: &str, number: usize, plan: &LogicalPlan) -> Result<bool> {
     if let LogicalPlan::CteRead(read) = plan {
         return Ok(read.rows_of == CteRows::New(number));

@@ -1,6 +1,8 @@
-//! GROUP BY … WITH ROLLUP: the groups by all columns, by all but the last, and so on to the grand total.
+//! `GROUP BY … WITH ROLLUP`: groups by all columns, then by all but the last, and so on up to the grand
+//! total.
 //!
-//! Each row has a flag per grouping column, 1 where it is a total over it: GROUPING() is made of them.
+//! Each row has one flag per grouping column, which is 1 if the row is a super-aggregate over that column.
+//! GROUPING() is computed from these flags.
 
 use rutile_expr::Expr;
 
@@ -14,13 +16,14 @@ use rutile_parser::ast;
 /// A call of GROUPING().
 #[derive(Debug, Clone)]
 pub(crate) struct Groupings {
-    /// The column that stands for its value.
+    /// The placeholder column for the call's value.
     pub id: ColumnId,
     pub args: Vec<Expr>,
 }
 
 impl Binder<'_> {
-    /// The union of the levels under the aggregate's own column ids, the flags, and the order MySQL gives it: each total behind its rows.
+    /// Returns the union of all rollup levels under the aggregate's column ids, the flag expressions, and the
+    /// sort keys for MySQL's order, in which each super-aggregate row follows its groups.
     pub(crate) fn roll_up(
         &mut self,
         aggregate: Aggregate,
@@ -44,7 +47,7 @@ impl Binder<'_> {
         Ok((LogicalPlan::Union { inputs, schema: Schema::new(columns) }, of_rows, keys))
     }
 
-    /// `GROUPING(a, b)`: a column for now, as the groups are not known yet.
+    /// Binds `GROUPING(a, b)` to a placeholder column, because the grouping keys are not known yet.
     pub(crate) fn bind_grouping(
         &mut self,
         function: &ast::Function,
@@ -54,7 +57,7 @@ impl Binder<'_> {
             return Err(Error::InvalidGroupFunction);
         }
         if names.in_aggregate {
-            // Rows that are still to be grouped are no totals.
+            // Input rows of an aggregate are never super-aggregate rows.
             return Ok(Expr::int(0));
         }
         let args = function.args.iter().map(|arg| self.bind_expr(arg, names)).collect::<Result<_>>()?;
@@ -66,7 +69,8 @@ impl Binder<'_> {
         Ok(column)
     }
 
-    /// What a GROUPING() is made of, from the flags of the grouping columns; there are none without ROLLUP.
+    /// Builds the value of a GROUPING() call from the flags of the grouping columns. `flags` is empty without
+    /// ROLLUP.
     pub(crate) fn grouping_value(&self, call: &Groupings, group: &[Expr], flags: &[Expr]) -> Result<Expr> {
         let mut bits = Expr::int(0);
         for (i, arg) in call.args.iter().enumerate() {
@@ -80,7 +84,7 @@ impl Binder<'_> {
         Ok(bits)
     }
 
-    /// The groups by the first `kept` columns; NULL stands for the others.
+    /// Builds one rollup level: groups by the first `prefix_len` columns and outputs NULL for the others.
     fn level(
         &mut self,
         whole: &Aggregate,

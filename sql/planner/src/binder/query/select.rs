@@ -1,4 +1,4 @@
-//! One SELECT block.
+//! Binding of one SELECT query block.
 
 use std::rc::Rc;
 
@@ -23,14 +23,14 @@ use rutile_parser::ast;
 #[derive(Debug, Clone)]
 pub(crate) struct Item {
     pub title: String,
-    /// An alias was written.
+    /// Whether the item has an explicit alias.
     pub aliased: bool,
     pub expr: Expr,
-    /// The column, where the item is nothing but one.
+    /// The column, if the item is a plain column reference.
     pub column: Option<OutputColumn>,
 }
 
-/// The clauses after FROM, bound.
+/// The bound clauses of a query block, other than FROM and WHERE.
 struct Block {
     items: Vec<Item>,
     group: Vec<Expr>,
@@ -93,13 +93,13 @@ impl Binder<'_> {
         let windowed = !block.aggregates.windows.used.is_empty();
         if !locks.is_empty() && (block.aggregates.is_grouped || windowed || select.distinct || self.assigning)
         {
-            // What is shown is not the rows any more.
+            // The output rows no longer correspond to table rows, so lock before computing them.
             plan = LogicalPlan::Lock { input: Box::new(plan), tables: std::mem::take(&mut locks) };
         }
         self.finish_block(plan, block, select.distinct, limit, locks)
     }
 
-    /// WHERE: what needs no subquery is tested before those run that depend on the row.
+    /// Binds WHERE. Predicates without correlated subqueries are evaluated before those subqueries run.
     pub(crate) fn bind_where(
         &mut self,
         plan: LogicalPlan,
@@ -165,7 +165,7 @@ impl Binder<'_> {
                 ExprScope::new(chain, Clause::OrderBy).with_aggregates(&mut aggregates).with_items(&items);
             let expr = self.bind_order_key(&key.expr, &mut names, &items)?;
             let needed = std::mem::take(&mut names.applies);
-            // One row has no order, but its keys must have a meaning.
+            // A single row needs no sorting, but the keys must still be valid.
             if !is_one_row {
                 applies.extend(needed);
                 order.push(SortKey { expr, desc: key.desc });
@@ -229,7 +229,7 @@ impl Binder<'_> {
                     }
                     _ => None,
                 };
-                // Tables of information_schema are views, which give their columns' names.
+                // The tables of information_schema are views in MySQL, so titles use the view's column names.
                 let view = column.as_ref().filter(|c| alias.is_none() && same(&c.db, "information_schema"));
                 let title = view.map_or(title, |column| &column.name).clone();
                 if let Some(listed) =
@@ -243,7 +243,8 @@ impl Binder<'_> {
         Ok(())
     }
 
-    /// `*` is refused for the whole table where the account may not read one of its columns.
+    /// Checks privileges for `*`. Access to the table is denied if the account cannot read one of its
+    /// columns.
     fn check_whole<'c>(&self, columns: impl IntoIterator<Item = &'c OutputColumn>) -> Result<()> {
         let access = self.access();
         if access.has_everywhere(Privileges::SELECT) {
@@ -275,7 +276,7 @@ impl Binder<'_> {
                 (ast::Expr::Column(name), None) => match chain.scope.find(name, Clause::GroupBy) {
                     Ok(Some(_)) => None,
                     Ok(None) => find_item(items, name, Clause::GroupBy)?,
-                    // The select list may say which of several columns is meant.
+                    // The select list may disambiguate the column.
                     Err(error) => Some(find_item(items, name, Clause::GroupBy)?.ok_or(error)?),
                 },
                 _ => None,
@@ -310,7 +311,8 @@ impl Binder<'_> {
         Ok(group)
     }
 
-    /// A name is an item's title first, a number an item's place; anything else is an expression over the table's columns.
+    /// Binds an ORDER BY key. A number is a select list ordinal and a name is first looked up in the select
+    /// list; anything else is an expression over the tables' columns.
     fn bind_order_key(&mut self, key: &ast::Expr, names: &mut ExprScope<'_>, items: &[Item]) -> Result<Expr> {
         if let Some(number) = ordinal(key) {
             return Ok(at_ordinal(items, number, Clause::OrderBy)?.expr.clone());
@@ -324,7 +326,8 @@ impl Binder<'_> {
         self.bind_expr(key, names)
     }
 
-    /// Aggregation, HAVING, the select list, DISTINCT, ORDER BY and LIMIT on top of what FROM and WHERE give.
+    /// Adds aggregation, HAVING, projection, DISTINCT, ORDER BY and LIMIT on top of the plan for FROM and
+    /// WHERE.
     fn finish_block(
         &mut self,
         mut plan: LogicalPlan,
@@ -335,7 +338,7 @@ impl Binder<'_> {
     ) -> Result<LogicalPlan> {
         let Block { mut items, group, mut having, mut order, mut aggregates, mut applies, rollup } = block;
         let mut windows = std::mem::take(&mut aggregates.windows);
-        // Groups that are told apart by what is shown are distinct already.
+        // DISTINCT is redundant if all grouping keys are selected.
         let is_shown = |key: &Expr| items.iter().any(|item| same_expr(&item.expr, key));
         let distinct = distinct && (rollup || group.is_empty() || !group.iter().all(is_shown));
         if aggregates.is_grouped {
@@ -405,7 +408,7 @@ impl Binder<'_> {
     ) -> Result<LogicalPlan> {
         let plain_order = order.iter().all(|key| key.expr.volatility() < rutile_expr::Volatility::Volatile);
         let (plan, order, limit) = match self.assigning && !distinct && plain_order {
-            // Variables are assigned row by row in the order and number of the rows that are sent.
+            // Variables are assigned once per returned row, in output order.
             true => (sorted(plan, order, limit), Vec::new(), LimitClause::default()),
             false => (plan, order, limit),
         };
@@ -415,7 +418,7 @@ impl Binder<'_> {
         let strict = self.ctx.statement.eval.sql_mode.is_strict();
         for item in items {
             outputs.push(match (&item.column, &item.expr) {
-                // An outer query's column becomes one of this query's by being selected.
+                // A selected column of an outer query gets a new id in this query.
                 (Some(column), Expr::Column { index, field_type, .. }) => {
                     let id = if given.contains(*index) { *index } else { self.new_id() };
                     OutputColumn { id, name: item.title, ty: field_type.clone(), ..column.clone() }
@@ -430,7 +433,7 @@ impl Binder<'_> {
         let shown = outputs.len();
         let mut keys = Vec::with_capacity(order.len());
         for (number, mut key) in order.into_iter().enumerate() {
-            // A constant orders nothing.
+            // A constant key does not affect the order.
             if key.expr.is_constant() {
                 continue;
             }
@@ -480,7 +483,8 @@ impl Binder<'_> {
         Ok(plan)
     }
 
-    /// Puts an Aggregate below the clauses that see groups, and checks that they see nothing else.
+    /// Adds the Aggregate node, rewrites the clauses above it to use its output, and enforces
+    /// ONLY_FULL_GROUP_BY.
     #[allow(clippy::too_many_arguments)]
     fn aggregate(
         &mut self,
@@ -524,7 +528,7 @@ impl Binder<'_> {
                 if determined.as_ref().is_some_and(|ids| !ids.contains(&id))
                     && !aggregates.any_value.contains(&id)
                 {
-                    // By the name that it has in the FROM clause.
+                    // Report the column under its name in the FROM clause.
                     let named = aggregates.scope.columns.iter().find(|named| named.column.id == id);
                     let column = named.map_or(column, |named| &named.column);
                     return Err(not_grouped(column, number, list, aggregates.has_group_by));
@@ -576,7 +580,8 @@ impl Binder<'_> {
     }
 }
 
-/// The item a name behind the select list stands for: by its title, or as the same column. An expression's alias comes before columns.
+/// Finds the select list item that a name in GROUP BY, HAVING or ORDER BY refers to, by title or by column.
+/// An expression's alias takes precedence over columns.
 pub(crate) fn find_item<'i>(
     items: &'i [Item],
     name: &ast::ColumnName,
@@ -645,7 +650,7 @@ fn assigns_variables(select: &ast::Select, order_by: &[ast::OrderItem]) -> bool 
         || order_by.iter().any(|key| key.expr.assigns())
 }
 
-/// Rows in an order, and so many of them.
+/// Adds Sort and Limit nodes on top of `plan`, as needed.
 fn sorted(plan: LogicalPlan, mut keys: Vec<SortKey>, limit: LimitClause) -> LogicalPlan {
     keys.retain(|key| !key.expr.is_constant());
     let plan = match keys.is_empty() {

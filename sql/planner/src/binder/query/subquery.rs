@@ -1,9 +1,11 @@
-//! Subqueries in expressions.
+//! Binding of subqueries in expressions.
 //!
-//! Each is bound once, and outer columns in it stay columns. One that refers to nothing outside runs once before the statement and
-//! becomes a parameter; the others become the value of an [`Apply`] below the expression, of which the optimizer makes a join where
-//! it can. `IN` asks whether there is an equal row; where it matters whether there might be one, `x op ANY (…)` is answered by the
-//! least and the greatest value, or by counting the comparisons' outcomes, which keeps SQL's three values.
+//! Each subquery is bound once, and its outer references remain column references. An uncorrelated subquery
+//! runs once before the statement and becomes a parameter. A correlated one becomes the output of an `Apply`
+//! below the expression, which the optimizer decorrelates into a join where possible.
+//!
+//! `IN` is rewritten to EXISTS. Where NULL must be distinguished from FALSE, `x op ANY (…)` is evaluated with
+//! MIN and MAX or by counting comparison results, which preserves three-valued logic.
 
 use rutile_expr::{Expr, Volatility};
 
@@ -16,7 +18,8 @@ use rutile_error::{Error, Result};
 use rutile_parser::ast;
 use rutile_parser::ast::BinaryOp;
 
-/// Nodes of a subquery of which several things are asked, each of a copy. What is larger answers all of them in one pass.
+/// Maximum number of plan nodes in a subquery that may be duplicated by a rewrite. A larger subquery is
+/// evaluated in a single pass.
 const COPIED_NODES_MAX: usize = 40;
 
 /// A subquery to run per row of the clause's input; expressions refer to `output`.
@@ -71,7 +74,7 @@ impl Binder<'_> {
         Ok(self.value_of(plan, SubqueryKind::Exists, names))
     }
 
-    /// A condition: it lets pass what is neither 0 nor NULL, so that `IN` need not tell these apart.
+    /// Binds a condition. FALSE and NULL both reject the row, so `IN` need not distinguish them.
     pub(crate) fn bind_condition(&mut self, expr: &ast::Expr, names: &mut ExprScope<'_>) -> Result<Expr> {
         match expr {
             ast::Expr::InSubquery { expr, query, negated } => self.in_condition(expr, query, *negated, names),
@@ -91,7 +94,8 @@ impl Binder<'_> {
         }
     }
 
-    /// `left IN (SELECT …)`: there is a row that is equal. `NOT IN`: there is none that is equal or, for a NULL, might be.
+    /// Binds `left IN (SELECT …)` as "an equal row exists", and `NOT IN` as "no row is equal or compares as
+    /// NULL".
     fn in_condition(
         &mut self,
         left: &ast::Expr,
@@ -170,7 +174,7 @@ impl Binder<'_> {
         }
     }
 
-    /// `left op right`, rows being equal when all their values are.
+    /// Builds `left op right`. Two rows are equal if all their values are equal.
     fn outcome(&mut self, left: &[Expr], right: &[Expr], op: &'static str) -> Result<Expr> {
         let mut matches: Option<Expr> = None;
         for (l, r) in left.iter().zip(right) {
@@ -185,7 +189,8 @@ impl Binder<'_> {
         if op == "<>" { self.call("not", vec![outcome]) } else { Ok(outcome) }
     }
 
-    /// `left IN (plan)` as a value: 1 with an equal row; else NULL when a NULL could be equal; else 0. Each question is an EXISTS.
+    /// Builds `left IN (plan)` as a value: 1 if an equal row exists, else NULL if a comparison is unknown,
+    /// else 0. Each case is tested by an EXISTS.
     fn in_value(
         &mut self,
         left: &Expr,
@@ -210,8 +215,8 @@ impl Binder<'_> {
         self.truth(whens, Some(Expr::bool(negated)))
     }
 
-    /// `left op ANY|ALL (plan)` for an order or `= ALL`, `<> ANY`: by the least and the greatest value, whether there is a NULL,
-    /// and whether there is anything.
+    /// Builds `left op ANY|ALL (plan)` for an inequality, `= ALL` or `<> ANY` from the subquery's MIN and
+    /// MAX, whether it contains NULL, and whether it is empty.
     fn compare_extremes(
         &mut self,
         left: &Expr,
@@ -240,7 +245,7 @@ impl Binder<'_> {
                 Some(before) => self.call(if all { "and" } else { "or" }, vec![before, one])?,
             });
         }
-        let outcome = outcome.ok_or_else(|| Error::internal("no extreme to compare with"))?;
+        let outcome = outcome.ok_or_else(|| Error::internal("quantified comparison has no MIN or MAX"))?;
         let decides = self.call(if all { "is_false" } else { "is_true" }, vec![outcome.clone()])?;
         let mut whens = vec![(decides, Expr::bool(!all))];
         if !right.field_type().not_null {
@@ -248,12 +253,12 @@ impl Binder<'_> {
             let unknown = self.value_of(filtered(plan, vec![is_null]), SubqueryKind::Exists, names);
             whens.push((unknown, Expr::null()));
         }
-        // No value at all.
+        // The subquery is empty.
         whens.push((self.call("is_null", vec![extreme])?, Expr::bool(all)));
         self.truth(whens, Some(outcome))
     }
 
-    /// A CASE that tells whether something is true: of the values TRUE, FALSE and NULL.
+    /// Builds a boolean CASE whose results are TRUE, FALSE or NULL.
     fn truth(&self, whens: Vec<(Expr, Expr)>, otherwise: Option<Expr>) -> Result<Expr> {
         let mut value = self.case(whens, otherwise)?;
         if let Expr::Call(call) = &mut value {
@@ -262,7 +267,8 @@ impl Binder<'_> {
         Ok(value)
     }
 
-    /// One row: whether the outcome is true for any (all) rows of the plan; NULL when only unknown ones could decide.
+    /// Builds a one-row plan that says whether `outcome` is true for any (or all) rows of `plan`. The result
+    /// is NULL if it depends on unknown outcomes.
     fn count_outcomes(&mut self, plan: LogicalPlan, outcome: Expr, all: bool) -> Result<LogicalPlan> {
         let truth = if all { self.call("not", vec![outcome])? } else { outcome };
         let known = self.simple_aggregate("count", vec![truth.clone()])?;
@@ -302,7 +308,8 @@ impl Binder<'_> {
         plan
     }
 
-    /// The value of a subquery: a parameter when it is the same for all rows, else a column an Apply computes.
+    /// Returns the expression for a subquery's value: a parameter if it is the same for all rows, and
+    /// otherwise the output column of an Apply.
     fn value_of(&mut self, plan: LogicalPlan, kind: SubqueryKind, names: &mut ExprScope<'_>) -> Expr {
         let ty = match kind {
             SubqueryKind::Exists => rutile_expr::types::FieldType::boolean().with_not_null(true),
@@ -319,7 +326,7 @@ impl Binder<'_> {
         expr
     }
 
-    /// Puts an Apply on a plan.
+    /// Adds an Apply node on top of `plan`.
     pub(crate) fn apply(&mut self, plan: LogicalPlan, pending: PendingApply) -> Result<LogicalPlan> {
         let PendingApply { plan: inner, kind, output } = pending;
         let columns = plan.schema().columns.iter().cloned().chain([output]).collect();
@@ -330,7 +337,7 @@ impl Binder<'_> {
     }
 }
 
-/// Whether a plan gives exactly one row: an aggregate of all rows, without HAVING.
+/// Returns whether a plan produces exactly one row: an aggregate without GROUP BY or HAVING.
 fn is_single_row(plan: &LogicalPlan) -> bool {
     match plan {
         LogicalPlan::Project { input, .. } => is_single_row(input),
@@ -339,7 +346,8 @@ fn is_single_row(plan: &LogicalPlan) -> bool {
     }
 }
 
-/// Whether the greatest of some values decides a comparison with all of them: both are ordered the same way.
+/// Returns whether both types sort in the same order, so that comparing with MIN or MAX is equivalent to
+/// comparing with all values.
 fn ordered_alike(left: &Expr, right: &Expr) -> bool {
     use rutile_expr::types::field_type::Family;
     let (l, r) = (left.field_type(), right.field_type());

@@ -1,7 +1,8 @@
-//! Windows and the functions over them.
+//! Binding of window specifications and window functions.
 //!
-//! Each function of a query block goes to the window that it names or brings along; windows with the same partitions and order are
-//! one. Their nodes stand above grouping and HAVING, below DISTINCT and ORDER BY ([`Binder::over_windows`]).
+//! Each window function is assigned to its named or inline window, and windows with the same partitioning and
+//! order are merged. Window nodes are placed above grouping and HAVING, and below DISTINCT and ORDER BY (see
+//! `Binder::add_windows`).
 
 use std::sync::Arc;
 
@@ -24,9 +25,9 @@ const UNNAMED: &str = "<unnamed window>";
 /// The windows of a query block.
 #[derive(Debug, Default)]
 pub(crate) struct Windows {
-    /// Those of its WINDOW clause.
+    /// The definitions in the WINDOW clause.
     named: Arc<[(ast::Ident, ast::Window)]>,
-    /// Those with functions.
+    /// The windows that functions use.
     pub used: Vec<UsedWindow>,
 }
 
@@ -34,14 +35,15 @@ pub(crate) struct Windows {
 #[derive(Debug)]
 pub(crate) struct UsedWindow {
     pub name: String,
-    /// Windows are gone through in the order of the WINDOW clause, then in that of their functions: the last one's order shows.
+    /// Evaluation order: WINDOW clause order first, then the order of the functions. The last window
+    /// determines the output row order.
     place: usize,
     pub partition_by: Vec<Expr>,
     pub order_by: Vec<SortKey>,
     pub calls: Vec<WindowCall>,
 }
 
-/// A window with all that it has from others.
+/// A window specification with inherited parts resolved.
 #[derive(Clone, Copy)]
 struct Spec<'a> {
     partition_by: &'a [ast::Expr],
@@ -50,7 +52,12 @@ struct Spec<'a> {
 }
 
 impl Windows {
-    /// Takes up a WINDOW clause.
+    /// Validates a WINDOW clause.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a window is defined twice, or inherits from a base window that is missing, circular or
+    /// incompatible.
     pub fn new(named: &Arc<[(ast::Ident, ast::Window)]>) -> Result<Windows> {
         let windows = Windows { named: Arc::clone(named), used: Vec::new() };
         for (at, (name, window)) in named.iter().enumerate() {
@@ -89,7 +96,7 @@ impl Windows {
         }
     }
 
-    /// Whether a column is the answer of a window function.
+    /// Returns whether a column is the output of a window function.
     pub fn computes(&self, id: ColumnId) -> bool {
         self.calls().any(|call| call.output.id == id)
     }
@@ -98,7 +105,7 @@ impl Windows {
         self.used.iter().flat_map(|window| &window.calls)
     }
 
-    /// Every expression in them, to change them.
+    /// Returns mutable references to all expressions of the used windows.
     pub fn exprs_mut(&mut self) -> impl Iterator<Item = &mut Expr> {
         self.used.iter_mut().flat_map(|window| {
             let order_by = window.order_by.iter_mut().map(|key| &mut key.expr);
@@ -107,7 +114,7 @@ impl Windows {
         })
     }
 
-    /// What the functions in an expression read.
+    /// Returns the arguments of the window functions that `expr` references.
     pub fn read_by(&self, expr: &Expr) -> Vec<&Expr> {
         let columns = expr.columns();
         let calls = self.calls().filter(|call| columns.contains(&call.output.id));
@@ -116,14 +123,14 @@ impl Windows {
 }
 
 impl UsedWindow {
-    /// Its keys, as errors number them.
+    /// Returns the partition and order keys, in the order in which error messages number them.
     pub fn keys(&self) -> impl Iterator<Item = &Expr> {
         self.partition_by.iter().chain(self.order_by.iter().map(|key| &key.expr))
     }
 }
 
 impl Binder<'_> {
-    /// Binds a function with OVER; the expression is its output column.
+    /// Binds a function with OVER and returns a reference to its output column.
     pub(crate) fn bind_window_function(
         &mut self,
         function: &ast::Function,
@@ -173,7 +180,7 @@ impl Binder<'_> {
         Ok(expr)
     }
 
-    /// Looks at the windows that no function uses.
+    /// Validates all named windows, including those that no function uses.
     pub(crate) fn bind_unused_windows(
         &mut self,
         windows: &[(ast::Ident, ast::Window)],
@@ -184,7 +191,7 @@ impl Binder<'_> {
             .try_for_each(|(name, _)| self.bind_over(&ast::Over::Name(name.clone()), names).map(|_| ()))
     }
 
-    /// A plan's rows, each with its number among those that are equal to it.
+    /// Adds a column that numbers each row among its duplicates.
     pub(crate) fn count_equal(&mut self, plan: LogicalPlan) -> Result<LogicalPlan> {
         let frame =
             Frame { range: false, start: Bound::Unbounded, end: Bound::Unbounded, window: UNNAMED.into() };
@@ -247,14 +254,15 @@ impl Binder<'_> {
         }
         names.applies.append(&mut applies);
         let frame = self.bind_frame(name, spec.frame, &order_by, names)?;
-        // What is the same for all rows orders nothing.
+        // Constant keys do not affect partitioning or order.
         partition_by.retain(|expr| !expr.is_constant());
         order_by.retain(|key| !key.expr.is_constant());
         let window = UsedWindow { name: name.to_owned(), place, partition_by, order_by, calls: Vec::new() };
         Ok((window, frame))
     }
 
-    /// By default all rows up to the current one and its peers, which without an order are all rows.
+    /// Binds a window frame. The default frame runs from the start of the partition through the current row's
+    /// peers, which is the whole partition without ORDER BY.
     fn bind_frame(
         &mut self,
         name: &str,
@@ -264,7 +272,7 @@ impl Binder<'_> {
     ) -> Result<Frame> {
         let window = || name.to_owned();
         let by_peers = frame.is_none_or(|frame| frame.unit == FrameUnit::Range);
-        // Whose peers would be others each time one looks.
+        // A volatile key would give a row different peers on each evaluation.
         if by_peers && order_by.first().is_some_and(|key| key.expr.volatility() == Volatility::Volatile) {
             return Err(Error::RangeFrameOrder { window: window() });
         }
@@ -317,7 +325,7 @@ impl Binder<'_> {
         Ok(Bound::Rows { count, following })
     }
 
-    /// `RANGE n PRECEDING`: as far as the key is not beyond the current row's, less (or plus) n.
+    /// Binds `RANGE n PRECEDING` or `FOLLOWING`: the bound is the current row's key minus or plus n.
     fn range_bound(
         &mut self,
         name: &str,
@@ -358,7 +366,7 @@ impl Binder<'_> {
         Ok(Bound::Range { key, limit, desc: *desc })
     }
 
-    /// Puts the windows of a block on a plan, one above the other.
+    /// Stacks the Window nodes of a query block on top of `plan`.
     pub(crate) fn over_windows(
         &mut self,
         mut plan: LogicalPlan,
@@ -375,7 +383,7 @@ impl Binder<'_> {
         plan
     }
 
-    /// Makes columns of what is computed: sorted and compared is the same value.
+    /// Projects computed keys into columns, so that sorting and peer comparison see the same values.
     fn with_columns<'e>(
         &mut self,
         plan: LogicalPlan,
@@ -410,7 +418,7 @@ fn is_same_call(a: &FunctionCall, b: &FunctionCall) -> bool {
         && a.args.iter().zip(&b.args).all(|(a, b)| same_expr(a, b))
 }
 
-/// Arguments that are the same for all rows and count from 1.
+/// Checks that the count argument of NTILE or NTH_VALUE is a constant of at least 1.
 fn check_number(name: &str, args: &[Expr]) -> Result<()> {
     let number = match name {
         "ntile" => args.first(),
@@ -435,7 +443,7 @@ fn is_negative(amount: &Datum) -> bool {
     }
 }
 
-/// A window's keys are of its own query's rows.
+/// Fails if a window key references a column of an outer query.
 fn refuse_outer(expr: &Expr, chain: &ScopeChain) -> Result<()> {
     let mut level = chain.outer.as_deref();
     while let Some(outer) = level {

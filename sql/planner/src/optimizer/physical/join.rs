@@ -1,4 +1,4 @@
-//! Chooses how two inputs are joined: by an index, by hashing, or in a loop.
+//! Chooses the join algorithm: index join, hash join, merge join or nested loop join.
 
 use rutile_expr::Expr;
 
@@ -12,7 +12,8 @@ use crate::plan::physical::{HashJoin, IndexJoin, Lookup, LoopJoin, PhysicalNode,
 use crate::plan::schema::{Schema, SchemaRef};
 use rutile_error::{Error, Result};
 
-/// A hash table of more rows is worth avoiding, and the set of their keys would say little.
+/// Build side size above which a merge join is preferred. The hash table would be large, and its runtime
+/// filter not selective.
 const HASHED_ROWS_MAX: f64 = 1e6;
 
 pub(super) fn join_node<'p>(join: &'p Join, rows: f64, estimates: &Estimates<'p>) -> Result<PhysicalPlan> {
@@ -31,7 +32,7 @@ pub(super) fn join_node<'p>(join: &'p Join, rows: f64, estimates: &Estimates<'p>
 fn pick_join<'p>(join: &'p Join, estimates: &Estimates<'p>) -> Result<PhysicalPlan> {
     let Join { kind, left, right, filter, straight, .. } = join;
     let forwards = index_join::choose(*kind, left, right, filter, estimates);
-    // Inner joins may be turned round, to look up in the table on the left.
+    // An inner join can be swapped to look up in the left table.
     let turned = *kind == JoinKind::Inner && !straight;
     let backwards = turned.then(|| index_join::choose(*kind, right, left, filter, estimates)).flatten();
     let pays = |choice: &Option<Choice>| match choice {
@@ -43,7 +44,7 @@ fn pick_join<'p>(join: &'p Join, estimates: &Estimates<'p>) -> Result<PhysicalPl
         true => (backwards, right, left),
         false => (forwards, left, right),
     };
-    // The rows found are hashed against those they were looked up for.
+    // An index join needs a hashable key to match the fetched rows with the outer rows.
     let hashed =
         filter.iter().any(|part| matches!(hash_key(part, outer.schema(), inner.schema()), Some((false, _))));
     if let Some(choice) = best.filter(|choice| hashed && (choice.wanted || choice.saved > 0.0)) {
@@ -53,12 +54,12 @@ fn pick_join<'p>(join: &'p Join, estimates: &Estimates<'p>) -> Result<PhysicalPl
     hash_or_loop(join, estimates)
 }
 
-/// A side of a join as it is read by the other side's rows.
+/// Plans the inner side of a join for lookups through `path`.
 fn looked_up<'p>(side: &'p LogicalPlan, path: Path, estimates: &Estimates<'p>) -> Result<PhysicalPlan> {
     Ok(node(side, &Wanted { path: Some(path), ..Wanted::default() }, estimates)?.0)
 }
 
-/// Looks the outer rows up by `keys`.
+/// Builds an index join that looks up the outer rows by `keys`.
 pub(super) fn index_join(
     kind: JoinKind,
     outer: PhysicalPlan,
@@ -77,7 +78,7 @@ pub(super) fn index_join(
     let filter = place_all(rest, &both)?;
     let keys = place_all(keys, &outer.schema)?;
     let schema = output_schema(kind, &outer.schema, &inner.schema);
-    // The caller knows better.
+    // A placeholder; `join_node` sets the real estimate.
     let rows = outer.rows;
     let (outer, inner) = (Box::new(outer), Box::new(inner));
     let node = PhysicalNode::IndexJoin(IndexJoin { kind, outer, inner, keys, on, filter });
@@ -89,7 +90,7 @@ fn hash_or_loop<'p>(join: &'p Join, estimates: &Estimates<'p>) -> Result<Physica
     let mut kind = *kind;
     let mut logical: (&'p LogicalPlan, &'p LogicalPlan) = (left, right);
     let (mut left, mut right) = (whole(left, estimates)?, whole(right, estimates)?);
-    // The left side is kept in memory: let it be the smaller one.
+    // The left side is the build side, so make it the smaller one.
     if left.rows > right.rows
         && !*straight
         && matches!(kind, JoinKind::Inner | JoinKind::Left | JoinKind::Right)
@@ -110,7 +111,7 @@ fn hash_or_loop<'p>(join: &'p Join, estimates: &Estimates<'p>) -> Result<Physica
             None => rest.push(condition),
         }
     }
-    // One hash join compares NULLs one way: keep the pairs of one kind.
+    // A hash join uses either `=` or `<=>` for all keys; the other kind becomes a filter.
     let null_equal = on.is_empty() && !null_on.is_empty();
     let (pairs, others) = if null_equal { (null_on, on) } else { (on, null_on) };
     rest.extend(others.into_iter().map(|(_, condition)| condition));
@@ -118,9 +119,9 @@ fn hash_or_loop<'p>(join: &'p Join, estimates: &Estimates<'p>) -> Result<Physica
     let filter = place_all(rest, &both)?;
     let keys: Vec<(Expr, Expr)> = pairs.into_iter().map(|(pair, _)| pair).collect();
     let schema = output_schema(kind, &left.schema, &right.schema);
-    // The caller knows better.
+    // A placeholder; `join_node` sets the real estimate.
     let rows = left.rows.max(right.rows);
-    // Semi and anti joins keep either side in memory.
+    // Semi and anti joins can build on either side.
     let build_right =
         matches!(kind, JoinKind::Semi | JoinKind::Anti | JoinKind::Mark) && right.rows < left.rows;
     let (left, right) = (Box::new(left), Box::new(right));
@@ -156,7 +157,7 @@ fn hash_or_loop<'p>(join: &'p Join, estimates: &Estimates<'p>) -> Result<Physica
     Ok(PhysicalPlan { node, schema, rows })
 }
 
-/// How the side that is read can be looked up by the rows of the side that is kept.
+/// Plans the alternative of looking up the probe side by the build side's rows.
 fn lookup<'p>(
     kept: &'p LogicalPlan,
     read: &'p LogicalPlan,
@@ -180,7 +181,8 @@ fn output_schema(kind: JoinKind, left: &SchemaRef, right: &SchemaRef) -> SchemaR
     Schema::new(left.columns.iter().chain(&right.columns).cloned().collect())
 }
 
-/// An equality of one side's expression with the other's, of types that hash alike; true for `<=>`.
+/// Returns the hash keys of an equality between the two sides, if their types allow hashing. The flag is true
+/// for `<=>`.
 fn hash_key(condition: &Expr, left: &Schema, right: &Schema) -> Option<(bool, (Expr, Expr))> {
     let Expr::Call(call) = condition else { return None };
     let null_equal = match call.func.name {

@@ -1,4 +1,4 @@
-//! Operators for the logical nodes; column ids become positions.
+//! Physical planning: chooses an operator for each logical node and replaces column ids by positions.
 
 mod join;
 
@@ -25,35 +25,40 @@ use crate::plan::physical::{
 use crate::plan::schema::{Schema, SchemaRef};
 use rutile_error::{Error, Result};
 
-/// The physical plan of a logical one.
+/// Converts a logical plan to a physical plan.
+///
+/// # Errors
+///
+/// Fails if a null-aware anti join has no hashable key, or with an internal error if a column is missing from
+/// a node's input.
 pub fn plan(logical: &LogicalPlan) -> Result<PhysicalPlan> {
     whole(logical, &Estimates::default())
 }
 
-/// All rows of a plan, in any order.
+/// Plans a node whose rows are all needed, in any order.
 fn whole<'p>(logical: &'p LogicalPlan, estimates: &Estimates<'p>) -> Result<PhysicalPlan> {
     Ok(node(logical, &Wanted::default(), estimates)?.0)
 }
 
-/// What the parent would like: an order it otherwise sorts for, and few rows of it.
+/// The physical properties that a parent requests: a sort order and a row limit.
 #[derive(Default, Clone)]
 struct Wanted {
     order: Vec<SortKey>,
     limit: Option<LimitClause>,
-    /// Few rows are wanted, but nobody knows yet how many.
+    /// Whether only a few rows are needed, although their number is not known yet.
     few: bool,
-    /// How the only table below is read, where that is settled.
+    /// The access path for the single table below, if it is already chosen.
     path: Option<Path>,
 }
 
 impl Wanted {
-    /// For an input of which all rows are read, in any order.
+    /// Returns the properties for an input whose rows are all read, in any order.
     fn all(&self) -> Wanted {
         Wanted { path: self.path.clone(), ..Wanted::default() }
     }
 }
 
-/// The node, and whether its output has the wanted order.
+/// Plans a node. Also returns whether its output has the required order.
 fn node<'p>(
     logical: &'p LogicalPlan,
     wanted: &Wanted,
@@ -118,10 +123,10 @@ fn node<'p>(
     Ok((plan, false))
 }
 
-/// Column ids of an expression become positions in `schema`.
+/// Replaces the column ids in `expr` by positions in `schema`.
 fn place(expr: &Expr, schema: &Schema) -> Result<Expr> {
     if let Some(id) = expr.columns().into_iter().find(|id| !schema.contains(*id)) {
-        return Err(Error::internal(format!("column {id} of {expr} is not among the input's")));
+        return Err(Error::internal(format!("column {id} of {expr} is not in the input schema")));
     }
     Ok(expr.clone().map_columns(&|id| schema.position(id).unwrap_or(id)))
 }
@@ -139,7 +144,8 @@ fn filter(input: PhysicalPlan, predicates: &[Expr]) -> Result<PhysicalPlan> {
     Ok(PhysicalPlan { node: PhysicalNode::Filter { input: Box::new(input), predicates }, schema, rows })
 }
 
-/// Leaves a projection out when it changes nothing but names, and gives it to a point get, which then needs no tree.
+/// Adds a projection, unless it only renames columns. A projection over a point get is merged into it, so
+/// that no operator tree is needed.
 fn project(mut input: PhysicalPlan, exprs: &[Expr], schema: SchemaRef) -> Result<PhysicalPlan> {
     let exprs = place_all(exprs, &input.schema)?;
     let same = exprs.len() == input.schema.len()
@@ -184,7 +190,8 @@ fn limited<'p>(
         return Ok((sorted(input, keys, Some(limit), false, estimates)?, false));
     }
     if let LogicalPlan::Lock { input, tables } = input {
-        // Rows that are locked by others do not count: how many are to be read is seen when they are locked.
+        // Rows locked by other transactions are skipped, so the number of rows to read is known only while
+        // locking.
         let below = Wanted { order: wanted.order.clone(), few: true, ..Wanted::default() };
         let (input, ordered) = node(input, &below, estimates)?;
         return Ok((limit_node(lock_node(input, tables, Some(limit.clone()))?, limit.clone()), ordered));
@@ -197,7 +204,7 @@ fn limited<'p>(
     Ok((limit_node(input, limit.clone()), ordered))
 }
 
-/// Locks the rows of its input; a row that is read by its key is locked by whoever reads it.
+/// Adds a Lock node, unless the input is a point get that locks its row itself.
 fn lock_node(
     input: PhysicalPlan,
     tables: &[LockedTable],
@@ -209,14 +216,14 @@ fn lock_node(
     let mut tables = tables.to_vec();
     for table in &mut tables {
         let place = input.schema.position(table.key);
-        table.key = place.ok_or_else(|| Error::internal("the key of a row to be locked got lost"))?;
+        table.key = place.ok_or_else(|| Error::internal("row key column is missing from the Lock input"))?;
     }
     let (schema, rows) = (input.schema.clone(), input.rows);
     let node = PhysicalNode::Lock(Lock { input: Box::new(input), tables, limit });
     Ok(PhysicalPlan { node, schema, rows })
 }
 
-/// Whether a limit certainly lets one row pass.
+/// Returns whether a limit is known to let at least one row through.
 fn keeps_first(limit: &LimitClause) -> bool {
     matches!(&limit.count, Some(Expr::Literal { value, .. }) if value.as_u64().is_some_and(|n| n > 0))
 }
@@ -231,7 +238,7 @@ fn limit_node(input: PhysicalPlan, limit: LimitClause) -> PhysicalPlan {
     PhysicalPlan { node: PhysicalNode::Limit { input: Box::new(input), limit }, schema, rows }
 }
 
-/// Sorts, unless the input can be read in the order.
+/// Adds a Sort node, unless the input can be read in the required order.
 fn sorted<'p>(
     input: &'p LogicalPlan,
     keys: &[SortKey],
@@ -241,7 +248,7 @@ fn sorted<'p>(
 ) -> Result<PhysicalPlan> {
     let order = resolve_order(input, keys);
     let limit = limit.cloned();
-    // Rows in no order the parent knows: it wants all of them.
+    // If the order cannot be passed down, all input rows are needed.
     let below = match order.is_empty() {
         true => Wanted::default(),
         false => Wanted { order, limit: limit.clone(), few, path: None },
@@ -262,7 +269,7 @@ fn sort_keys(keys: &[SortKey], schema: &Schema) -> Result<Vec<SortKey>> {
     keys.iter().map(|key| Ok(SortKey { expr: place(&key.expr, schema)?, desc: key.desc })).collect()
 }
 
-/// The functions of a window over their input in its order, which the parent may want, too.
+/// Plans a Window node over sorted input. Also returns whether that order satisfies the parent.
 fn window_node<'p>(
     window: &'p Window,
     wanted: &Wanted,
@@ -289,7 +296,7 @@ fn window_node<'p>(
     Ok((PhysicalPlan { node: PhysicalNode::Window(node), schema, rows }, ordered))
 }
 
-/// The keys in terms of what lies below projections; empty when they are computed there.
+/// Rewrites sort keys in terms of a projection's input. Returns no keys if any of them is computed.
 fn resolve_order(plan: &LogicalPlan, keys: &[SortKey]) -> Vec<SortKey> {
     let bare = keys.iter().all(|key| matches!(key.expr, Expr::Column { .. }));
     let LogicalPlan::Project { exprs, schema, .. } = plan else {
@@ -334,7 +341,7 @@ fn aggregate_node(
         let order_by = sort_keys(&call.order_by, &input.schema)?;
         calls.push(AggregateCall { args, order_by, ..call.clone() });
     }
-    // Keys that are looked up come in any order.
+    // Index join lookups return rows in any order, which rules out stream aggregation.
     let streams = wanted.path.is_none() && key_order::group(&mut input, &group);
     let node = AggregateNode { stage: Stage::Whole, input: Box::new(input), group, calls, streams };
     Ok(PhysicalPlan { node: PhysicalNode::Aggregate(node), schema: aggregate.schema.clone(), rows })
@@ -344,11 +351,11 @@ fn apply_node<'p>(apply: &'p Apply, rows: f64, estimates: &Estimates<'p>) -> Res
     let (outer, inner) = (whole(&apply.outer, estimates)?, whole(&apply.inner, estimates)?);
     let mut bindings = Vec::with_capacity(apply.bindings.len());
     for (id, slot) in &apply.bindings {
-        let place = outer.schema.position(*id).ok_or_else(|| Error::internal("an outer column got lost"))?;
+        let place = outer.schema.position(*id).ok_or_else(|| Error::internal("correlated column is missing from the Apply input"))?;
         bindings.push((place, *slot));
     }
     let mut columns = outer.schema.columns.clone();
-    // Inputs may give their columns in another order than the logical plans do.
+    // Physical inputs may order their columns differently from the logical plans.
     match apply.kind {
         ApplyKind::Value(_) => columns.extend(apply.schema.columns.last().cloned()),
         ApplyKind::Rows { .. } => columns.extend(inner.schema.columns.iter().cloned()),
@@ -407,13 +414,13 @@ fn table_access(scan: &Scan) -> TableAccess {
     }
 }
 
-/// What the scan's conditions say of the columns that the partitioning looks at.
+/// Adds the scan's conditions on the partitioning columns.
 fn with_conditions(read: PartitionRead, scan: &Scan) -> PartitionRead {
     let on_column = |offset| (offset, access_path::conditions_on(scan, offset));
     PartitionRead { conditions: read.router.offsets().into_iter().map(on_column).collect(), ..read }
 }
 
-/// The conditions that ranges do not say already.
+/// Returns the filters that the ranges do not make redundant.
 fn rest_of<'e>(filters: &'e [Expr], exact: &[usize]) -> Vec<&'e Expr> {
     let exact: HashSet<&usize> = exact.iter().collect();
     filters.iter().enumerate().filter(|(place, _)| !exact.contains(place)).map(|(_, filter)| filter).collect()
@@ -424,7 +431,7 @@ fn reader(scan: &Scan, access: TableAccess, path: Path, wanted: &Wanted) -> Resu
     let rows = if scan.filters.is_empty() { path.rows } else { path.rows.min(scan.rows()) };
     let filter = place_all(rest_of(&scan.filters, &path.found.exact), &schema)?;
     let (ordered, scanned) = (path.ordered, path.rows);
-    // A limit counts rows only where all that pass the reader count, in the order they are wanted.
+    // The limit can be pushed into the reader only if the reader provides the required order.
     let limit = if wanted.order.is_empty() || ordered {
         wanted.limit.clone().or_else(|| scan.limit.clone())
     } else {

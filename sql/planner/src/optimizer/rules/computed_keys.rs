@@ -1,7 +1,9 @@
-//! An expression that a key column has the values of is read from that column: then the index can be used.
+//! Generated column substitution: replaces an expression by an indexed generated column that computes it, so
+//! that the index can be used.
 //!
-//! In conditions, where the column's type is a matter of the same kind of comparison, as in MySQL; elsewhere only where it is the expression's
-//! own type, so that nobody sees a value that was bent to fit the column.
+//! In conditions, the column only needs the same type family and collation as the expression, as in MySQL.
+//! Elsewhere it must have the expression's exact type, so that a value converted to fit the column is never
+//! visible.
 
 use rutile_expr::types::FieldType;
 use rutile_expr::{Datum, Expr};
@@ -10,15 +12,15 @@ use crate::plan::exprs::{children_mut, for_each_expr_mut};
 use crate::plan::logical::{JoinKind, LogicalPlan};
 use crate::plan::schema::OutputColumn;
 
-/// A column and what it is computed from.
+/// A generated column and its expression.
 struct Computed {
     column: OutputColumn,
     from: Expr,
-    /// It holds arrays for an index over their elements: only functions that look for elements may read it.
+    /// Whether the column backs a multi-valued index. Only `MULTI_VALUED_FUNCTIONS` may read such a column.
     elements: bool,
 }
 
-/// Functions that an index over elements serves.
+/// Functions that can use a multi-valued index.
 const OF_ELEMENTS: [&str; 3] = ["member_of", "json_contains", "json_overlaps"];
 
 /// Applies the rule to a whole tree.
@@ -27,7 +29,7 @@ pub fn computed_keys(mut plan: LogicalPlan) -> LogicalPlan {
     plan
 }
 
-/// Gives the columns that whoever stands above the plan may read instead of what they are computed from.
+/// Rewrites a plan and returns the generated columns that its parents may substitute.
 fn visit(plan: &mut LogicalPlan) -> Vec<Computed> {
     let mut known = match plan {
         LogicalPlan::Scan(scan) => {
@@ -49,7 +51,7 @@ fn visit(plan: &mut LogicalPlan) -> Vec<Computed> {
         LogicalPlan::Apply(_) => Some(1),
         _ => None,
     };
-    // A row that an outer join makes up has NULL in the column, but not always in the expression.
+    // In a row that an outer join pads with NULLs, the column is NULL but the expression may not be.
     let mut hidden = Vec::new();
     for (side, child) in children_mut(plan).into_iter().enumerate() {
         let below = visit(child);
@@ -58,7 +60,7 @@ fn visit(plan: &mut LogicalPlan) -> Vec<Computed> {
     let is_condition =
         matches!(plan, LogicalPlan::Scan(_) | LogicalPlan::Filter { .. } | LogicalPlan::Join(_));
     if let LogicalPlan::Join(_) = plan {
-        // The join's own conditions are about the rows as they are.
+        // The join's own conditions see the rows before NULL padding.
         let both: Vec<&Computed> = known.iter().chain(&hidden).collect();
         for_each_expr_mut(plan, &mut |expr| replace(expr, &both, is_condition));
     } else if !known.is_empty() {
@@ -105,7 +107,8 @@ fn fits(column: &FieldType, expr: &FieldType, is_condition: bool) -> bool {
     same_kind && (is_condition || same_type)
 }
 
-/// Whether two expressions over the same columns compute the same. A literal is the same whatever session has written it.
+/// Returns whether two expressions compute the same value. Literals are compared by value only, as their
+/// types depend on the session that wrote them.
 fn is_same(a: &Expr, b: &Expr) -> bool {
     match (a, b) {
         (Expr::Column { index: a, .. }, Expr::Column { index: b, .. }) => a == b,

@@ -1,8 +1,8 @@
-//! Common table expressions: computed once, or written out where they are read.
+//! Decides whether each common table expression is inlined or materialized.
 //!
-//! One that is read in one place is written out there, and so is one that does little more than give a name to tables and conditions:
-//! each reading then has its own conditions and indexes. The others are computed once, when they are first read, however many places
-//! read them; a text of nested ones grows no faster than it is long.
+//! A CTE is inlined if it is referenced once, or if it is little more than tables and conditions, so that
+//! each reference can use its own filters and indexes. The others are materialized once, on first read. This
+//! keeps the plan size of nested CTEs linear in the size of the query.
 
 use std::collections::HashMap;
 
@@ -14,19 +14,23 @@ use crate::plan::logical::{Bound, CteRead, CteRows, LogicalCte, LogicalPlan, Log
 use crate::plan::schema::{ColumnId, Schema, SchemaRef};
 use rutile_error::{Error, Result};
 
-/// What is read in several places and has more nodes is computed once.
+/// Maximum number of nodes in a CTE that is inlined although it is referenced several times.
 const REPEATED_NODES_MAX: usize = 8;
-/// What refers to an outer query's row cannot be computed once; all its copies together have at most so many nodes.
+/// Maximum total number of nodes in the copies of a correlated CTE, which cannot be materialized.
 const OUTWARD_NODES_MAX: usize = 2_000;
 
-/// What becomes of an expression where it is read.
+/// The way references to a CTE are resolved.
 enum Fate {
     Written(LogicalPlan),
-    /// Which of those that are computed once.
+    /// The index among the materialized CTEs.
     Shared(usize),
 }
 
-/// Applies the rule to a statement: only what is computed once is left among its `ctes`.
+/// Inlines the CTEs of a statement, leaving only the materialized ones in its `ctes`.
+///
+/// # Errors
+///
+/// Fails if inlining a correlated CTE would exceed the size limit.
 pub fn write_out(bound: &mut Bound) -> Result<()> {
     if bound.ctes.is_empty() {
         return Ok(());
@@ -62,7 +66,7 @@ pub fn write_out(bound: &mut Bound) -> Result<()> {
     Ok(())
 }
 
-/// The plans of a statement's body.
+/// Returns the plans of a statement's body.
 fn plans_of(statement: &mut LogicalStatement) -> Vec<&mut LogicalPlan> {
     match statement {
         LogicalStatement::Query(plan) => vec![plan],
@@ -82,7 +86,7 @@ fn count_readings(plan: &LogicalPlan, readings: &mut [usize]) {
     children(plan).into_iter().for_each(|child| count_readings(child, readings));
 }
 
-/// Whether computing a plan is hardly more than reading its tables.
+/// Returns whether a plan is cheap enough to duplicate: little more than reading its tables.
 fn is_light(plan: &LogicalPlan) -> bool {
     fn is_plain(plan: &LogicalPlan) -> bool {
         matches!(
@@ -104,7 +108,7 @@ struct Fates {
 }
 
 impl Fates {
-    /// Replaces what a plan reads by what has become of it.
+    /// Inlines or renumbers the CTE references in a plan.
     fn settle(&mut self, plan: &mut LogicalPlan) {
         if let LogicalPlan::CteRead(read) = plan {
             let CteRows::All(cte) = read.rows_of else { return };
@@ -120,7 +124,7 @@ impl Fates {
         children_mut(plan).into_iter().for_each(|child| self.settle(child));
     }
 
-    /// A copy with this reading's column ids.
+    /// Rewrites a copy of the CTE's plan to output the column ids of this reference.
     fn written(&mut self, mut plan: LogicalPlan, read: &CteRead) -> LogicalPlan {
         let inside: Vec<ColumnId> = plan.schema().ids().collect();
         let pairs = read.places.iter().map(|place| inside[*place]).zip(read.schema.ids());
@@ -132,7 +136,7 @@ impl Fates {
         plan
     }
 
-    /// New ids for all other columns that a plan computes.
+    /// Allocates new ids for all other columns that a plan produces.
     fn number(&mut self, plan: &LogicalPlan, ids: &mut HashMap<ColumnId, ColumnId>) {
         for id in plan.schema().ids() {
             ids.entry(id).or_insert_with(|| {
@@ -184,7 +188,7 @@ fn renumber(plan: &mut LogicalPlan, ids: &HashMap<ColumnId, ColumnId>) {
     children_mut(plan).into_iter().for_each(|child| renumber(child, ids));
 }
 
-/// Tells the readers of what is computed once how many rows that has.
+/// Sets the row estimate of each reference to a materialized CTE.
 pub fn estimate_readings(plan: &mut LogicalPlan, rows: &[f64]) {
     if let LogicalPlan::CteRead(read) = plan
         && let CteRows::All(cte) = read.rows_of

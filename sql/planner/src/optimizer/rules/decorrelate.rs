@@ -1,14 +1,14 @@
-//! Subqueries that depend on the row become joins.
+//! Subquery decorrelation: rewrites correlated subqueries to joins, instead of running them once per outer
+//! row.
 //!
-//! Running a subquery once per outer row costs as many runs as there are rows. Instead:
-//! - `EXISTS`, and `IN` with it, is a *semi join* where a condition asks for it and nothing else looks at the answer, an *anti join*
-//!   where the condition asks for the contrary, and elsewhere a *mark join*: each outer row with 1 or 0, whether it has a partner;
-//! - an aggregate is computed for all values of the inner side's correlated columns at once, and joined to the outer rows from
-//!   the left. An outer row without partner gets what the aggregate of no rows is: 0 for COUNT, else NULL;
-//! - a row found by a unique key is joined from the left.
+//! - `EXISTS` (and so `IN`) becomes a *semi join* if its only use is as a filter, an *anti join* if that
+//!   filter is negated, and otherwise a *mark join*, which appends 1 or 0 to each outer row.
+//! - A scalar aggregate is grouped by the correlated columns and left-joined to the outer rows. An outer row
+//!   without a match gets the aggregate of no rows: 0 for COUNT, otherwise NULL.
+//! - A scalar subquery on a unique key becomes a left join.
 //!
-//! A subquery that reads little by an index for few outer rows is run for each of them, with parameters for the outer columns, and so
-//! is one with LIMIT or a correlation by anything but equality below an aggregate.
+//! A subquery remains an Apply, with parameters for its outer columns, if it is a cheap index lookup for few
+//! outer rows, has a LIMIT, or has a non-equality correlation below an aggregate.
 
 use std::collections::{HashMap, HashSet};
 
@@ -27,7 +27,7 @@ use crate::plan::physical::{PhysicalNode, PhysicalPlan};
 use crate::plan::schema::{ColumnId, OutputColumn, Schema, SchemaRef};
 use crate::plan::{ApplyKind, SubqueryKind};
 
-/// Applies the rule to a whole tree. Parameters it makes are numbered from `next_slot`.
+/// Applies the rule to a whole tree. New parameter slots are allocated from `next_slot`.
 pub fn decorrelate(plan: LogicalPlan, eval: &EvalContext, next_slot: &mut usize) -> LogicalPlan {
     let mut rule = Decorrelate { eval, next_slot, next_id: 0, tests: HashMap::new(), joined: HashSet::new() };
     let mut uses = HashMap::new();
@@ -41,13 +41,13 @@ struct Decorrelate<'a> {
     next_slot: &'a mut usize,
     /// One more than the highest column id.
     next_id: ColumnId,
-    /// Columns that nothing but one condition looks at, and whether that wants them to be false.
+    /// Columns that are used only as one filter condition, and whether that condition is negated.
     tests: HashMap<ColumnId, bool>,
-    /// Those of which a semi or anti join was made.
+    /// The filter columns whose subquery has become a semi or anti join.
     joined: HashSet<ColumnId>,
 }
 
-/// The column that a condition asks to be true, or (`true`) false.
+/// If `condition` is a column or its negation, returns the column and whether it is negated.
 fn tested(condition: &Expr) -> Option<(ColumnId, bool)> {
     match (condition, condition.function_name(), condition.args()) {
         (Expr::Column { index, .. }, ..) => Some((*index, false)),
@@ -132,7 +132,7 @@ impl Decorrelate<'_> {
         joined.unwrap_or_else(|| self.by_row(apply, Some(output)))
     }
 
-    /// The aggregate of all rows with the same keys, joined from the left.
+    /// Rewrites a scalar aggregate subquery to a left join with an aggregate grouped by the correlated keys.
     fn aggregated(
         &mut self,
         outer: &LogicalPlan,
@@ -180,7 +180,7 @@ impl Decorrelate<'_> {
         Some(joined_left(outer, LogicalPlan::Aggregate(right), filter, value, output.clone()))
     }
 
-    /// Leaves a subquery to be run for each row: outer columns become parameters.
+    /// Keeps a subquery as an Apply that runs per row, replacing its outer columns by parameters.
     fn by_row(&mut self, apply: Apply, value: Option<OutputColumn>) -> LogicalPlan {
         let Apply { outer, mut inner, kind, .. } = apply;
         let mut bindings = Vec::new();
@@ -200,11 +200,11 @@ impl Decorrelate<'_> {
         LogicalPlan::Apply(applied)
     }
 
-    /// Whether running the subquery for each outer row reads less than its tables hold.
+    /// Returns whether running the subquery per outer row is cheaper than scanning its tables.
     fn is_cheap_by_row(&self, apply: &Apply) -> bool {
         let outer = push_down(self.with_values(&apply.outer), self.eval);
         if Estimates::default().rows(&outer) > ROWS_APART_MAX && reads_one_table(&apply.inner) {
-            // A join looks many rows up together.
+            // An index join batches the lookups.
             return false;
         }
         let whole = all_rows(&apply.inner);
@@ -214,7 +214,7 @@ impl Decorrelate<'_> {
             < whole + Estimates::default().rows(&outer)
     }
 
-    /// A plan as it is run, with values for what it takes from outside.
+    /// Returns a copy of `plan` with its outer columns replaced by parameters, as it would run in an Apply.
     fn with_values(&self, plan: &LogicalPlan) -> LogicalPlan {
         let free: Vec<ColumnId> = free_columns(plan).iter().flat_map(Expr::columns).collect();
         let bindings: Vec<_> = free.into_iter().zip(*self.next_slot..).collect();
@@ -224,12 +224,12 @@ impl Decorrelate<'_> {
     }
 }
 
-/// A parent's row costs so much at least, whatever the subquery reads.
+/// Minimum cost of one execution of a subquery.
 const RUN_COST: f64 = 100.0;
-/// Reading a row by an index, of a scan's row.
+/// Cost of reading a row through an index, relative to a scanned row.
 const LOOKUP_COST: f64 = 4.0;
 
-/// For more outer rows than this a subquery on one table is never run row by row.
+/// Maximum number of outer rows for which a single-table subquery is preferably run per row.
 const ROWS_APART_MAX: f64 = 2.0;
 
 fn reads_one_table(plan: &LogicalPlan) -> bool {
@@ -240,7 +240,7 @@ fn reads_one_table(plan: &LogicalPlan) -> bool {
     }
 }
 
-/// Rows of all tables of a plan.
+/// Returns the total row count of all tables in a plan.
 fn all_rows(plan: &LogicalPlan) -> f64 {
     match plan {
         LogicalPlan::Scan(_) => Estimates::default().base_rows(plan),
@@ -261,7 +261,7 @@ fn run_cost(plan: &PhysicalPlan, whole: f64) -> f64 {
     }
 }
 
-/// Whether nothing of the outer query is left in a plan.
+/// Returns whether a plan references no column of `outer`.
 fn is_free_of(plan: &LogicalPlan, outer: &SchemaRef) -> bool {
     !free_columns(plan).iter().any(|column| column.columns().iter().any(|id| outer.contains(*id)))
 }
@@ -271,13 +271,13 @@ fn lets_one_pass(limit: &LimitClause) -> bool {
         && matches!(&limit.count, Some(Expr::Literal { value, .. }) if value.as_u64().is_some_and(|n| n > 0))
 }
 
-/// What a subquery is joined by: its plan without what it takes from outside, and the conditions between both.
+/// Splits an EXISTS subquery into an uncorrelated plan and the join conditions.
 fn partners(outer: &LogicalPlan, inner: LogicalPlan) -> Option<(LogicalPlan, Vec<Expr>)> {
     let inner = match inner {
         LogicalPlan::Limit { input, limit } if lets_one_pass(&limit) => *input,
         other => other,
     };
-    // What EXISTS selects does not matter, and an outer column among it would stand in the way.
+    // The select list of EXISTS is irrelevant, and an outer column in it would prevent decorrelation.
     let inner = match inner {
         LogicalPlan::Project { input, exprs, .. }
             if exprs.iter().flat_map(Expr::columns).any(|id| !input.schema().contains(id)) =>
@@ -290,7 +290,7 @@ fn partners(outer: &LogicalPlan, inner: LogicalPlan) -> Option<(LogicalPlan, Vec
     (is_free_of(&inner, outer.schema()) && !filter.is_empty()).then_some((inner, filter))
 }
 
-/// The outer rows with a partner, or those without.
+/// Builds a semi join, or an anti join if `negated`.
 fn half(outer: &LogicalPlan, inner: LogicalPlan, negated: bool) -> Option<LogicalPlan> {
     let (inner, filter) = partners(outer, inner)?;
     let (kind, filter) = match filter.as_slice() {
@@ -306,7 +306,7 @@ fn half(outer: &LogicalPlan, inner: LogicalPlan, negated: bool) -> Option<Logica
     Some(LogicalPlan::Join(Join { kind, left, right, filter, schema, straight: false }))
 }
 
-/// A derived table that depends on the row, joined by what it takes from outside.
+/// Rewrites a lateral derived table to a join on its correlated conditions.
 fn lateral(apply: &Apply) -> Option<LogicalPlan> {
     let kind = match apply.kind {
         ApplyKind::Rows { optional: true } => JoinKind::Left,
@@ -325,12 +325,13 @@ fn lateral(apply: &Apply) -> Option<LogicalPlan> {
     Some(LogicalPlan::Join(join))
 }
 
-/// JSON_TABLE of a document that the row has.
+/// Rewrites a correlated JSON_TABLE to take the outer plan as its input.
 fn documents(apply: &Apply) -> Option<LogicalPlan> {
     let optional = apply.kind == ApplyKind::Rows { optional: true };
     let (table, conditions) = match &*apply.inner {
         LogicalPlan::JsonTable(table) => (table, &[][..]),
-        // Of an outer join, conditions decide which rows are made up.
+        // In an outer join the conditions decide which rows are padded with NULLs, so they cannot move above
+        // it.
         LogicalPlan::Filter { input, predicates } if !optional => match &**input {
             LogicalPlan::JsonTable(table) => (table, &predicates[..]),
             _ => return None,
@@ -345,7 +346,7 @@ fn documents(apply: &Apply) -> Option<LogicalPlan> {
     Some(if predicates.is_empty() { *input } else { LogicalPlan::Filter { input, predicates } })
 }
 
-/// The equality in `NOT (a = b) IS FALSE`: what NOT IN asks of each row.
+/// Returns the equality in `NOT ((a = b) IS FALSE)`, the condition that NOT IN is bound to.
 fn unless_different(condition: &Expr) -> Option<&Expr> {
     let (Some("not"), [test]) = (condition.function_name(), condition.args()) else { return None };
     let (Some("is_false"), [equal]) = (test.function_name(), test.args()) else { return None };
@@ -366,7 +367,8 @@ fn mark(outer: &LogicalPlan, inner: LogicalPlan, output: OutputColumn) -> Option
     }))
 }
 
-/// What stands above an aggregate of all rows: the value, and the conditions without which it is NULL.
+/// A scalar aggregate subquery: its result expression, the HAVING conditions (the result is NULL if they
+/// fail), and the aggregate.
 struct Above {
     value: Expr,
     having: Vec<Expr>,
@@ -408,7 +410,8 @@ fn peel(mut plan: LogicalPlan) -> Option<Above> {
     }
 }
 
-/// An expression over aggregates where there may have been no row: then the calls' columns are NULL, but a COUNT is 0.
+/// Rewrites an expression over aggregates for outer rows without a match. The left join yields NULL there,
+/// but COUNT must be 0 and the bit aggregates their identity.
 fn without_rows(
     expr: Expr,
     calls: &[crate::plan::logical::AggregateCall],
@@ -433,7 +436,7 @@ fn without_rows(
     (!failed).then_some(changed)
 }
 
-/// At most one row, found by a unique key, joined from the left.
+/// Rewrites a scalar subquery that matches a unique key to a left join.
 fn unique(outer: &LogicalPlan, inner: LogicalPlan, output: OutputColumn) -> Option<LogicalPlan> {
     let first = inner.schema().columns.first()?.clone();
     let (inner, filter) = pull_up(inner, true);

@@ -1,4 +1,4 @@
-//! DISTINCT over rows that are different already: its columns hold a unique key of the input.
+//! DISTINCT elimination: removes a DISTINCT whose columns include a unique key of its input.
 
 use crate::optimizer::cardinality::Estimates;
 use crate::plan::exprs::children_mut;

@@ -1,9 +1,9 @@
-//! Conditions out of an OR: what every alternative says is said once, and what the alternatives say of one table alone goes to
-//! that table.
+//! OR factoring: extracts the conjuncts common to all disjuncts, and derives single-table filters from a
+//! disjunction.
 //!
-//! `(a = b AND x) OR (a = b AND y)` is `a = b AND (x OR y)`, which gives the join an equality to hash. `(t.a = 1 AND u.b = 2) OR
-//! (t.a = 3 AND u.b = 4)` implies `t.a = 1 OR t.a = 3` and `u.b = 2 OR u.b = 4`, by which the tables' rows are fewer before
-//! they are joined.
+//! `(a = b AND x) OR (a = b AND y)` becomes `a = b AND (x OR y)`, which gives the join a hash key. `(t.a = 1
+//! AND u.b = 2) OR (t.a = 3 AND u.b = 4)` implies `t.a = 1 OR t.a = 3` and `u.b = 2 OR u.b = 4`, which filter
+//! the tables before the join.
 
 use std::collections::HashSet;
 
@@ -39,7 +39,7 @@ pub fn factor_or(mut plan: LogicalPlan, eval: &EvalContext) -> LogicalPlan {
     plan
 }
 
-/// The columns of each side of inner joins.
+/// Collects the column set of each input of a tree of inner joins.
 fn collect_tables(plan: &LogicalPlan, tables: &mut Vec<HashSet<ColumnId>>) {
     match plan {
         LogicalPlan::Join(join) if join.kind == JoinKind::Inner => {
@@ -83,7 +83,7 @@ fn factor_one(condition: Expr, tables: &[HashSet<ColumnId>], eval: &EvalContext,
         .collect();
     let rest = match common.is_empty() {
         true => Some(condition.clone()),
-        // An alternative that says nothing more: the others do not matter.
+        // If a disjunct consists only of the common conjuncts, the rest of the disjunction is always true.
         false if rests.iter().any(Vec::is_empty) => None,
         false => match any_of(&rests, eval) {
             Some(rest) => Some(rest),
@@ -98,7 +98,7 @@ fn factor_one(condition: Expr, tables: &[HashSet<ColumnId>], eval: &EvalContext,
     out.push(rest);
 }
 
-/// What the alternatives say of each table alone.
+/// Derives the filters that a disjunction implies for each table alone.
 fn derive(
     whole: &Expr,
     alternatives: &[Vec<Expr>],
@@ -124,7 +124,7 @@ fn derive(
     }
 }
 
-/// The alternatives of a disjunction.
+/// Calls `each` on every disjunct of a disjunction.
 pub fn split_or(expr: Expr, each: &mut dyn FnMut(Expr)) {
     match expr {
         Expr::Call(call) if call.func.name == "or" => {

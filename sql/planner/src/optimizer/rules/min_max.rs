@@ -1,4 +1,5 @@
-//! `MAX(c)` of a whole table, where an index or the handle begins with `c`: the last key, instead of all of them.
+//! MIN/MAX elimination: answers `MIN(c)` or `MAX(c)` by reading the first or last key, if an index or the
+//! handle starts with `c`.
 
 use rutile_expr::types::field_type::Family;
 use rutile_expr::{EvalContext, Expr, registry};
@@ -37,7 +38,7 @@ pub fn extreme(mut plan: LogicalPlan, eval: &EvalContext) -> LogicalPlan {
 fn leads_a_key(scan: &Scan, id: usize) -> bool {
     let Some(place) = scan.schema.position(id) else { return false };
     let offset = scan.offsets[place];
-    // An ENUM is kept by its number and compared by its text.
+    // An ENUM is indexed by its number, but MIN and MAX compare its text.
     if scan.is_virtual || scan.schema.columns[place].ty.family() == Family::Enum {
         return false;
     }

@@ -1,4 +1,4 @@
-//! Rewrites of the logical tree, one per file.
+//! Rewrite rules for logical plans, one per file.
 
 pub mod computed_keys;
 pub mod ctes;

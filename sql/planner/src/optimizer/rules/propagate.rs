@@ -1,4 +1,4 @@
-//! What a constant equals, its equals equal: `a = b AND a = 5` adds `b = 5`, so that b's table can be read by it.
+//! Constant propagation: from `a = b AND a = 5` derives `b = 5`, so that the table of `b` can be read by key.
 
 use std::collections::HashMap;
 
@@ -23,7 +23,7 @@ pub fn propagate(mut plan: LogicalPlan) -> LogicalPlan {
     plan
 }
 
-/// Conditions of the inner joins below: every row that comes up satisfies them.
+/// Collects the conditions of the inner joins below, which every output row satisfies.
 fn inner_conditions(plan: &LogicalPlan, found: &mut Vec<Expr>) {
     if let LogicalPlan::Join(join) = plan
         && join.kind == JoinKind::Inner
@@ -34,7 +34,7 @@ fn inner_conditions(plan: &LogicalPlan, found: &mut Vec<Expr>) {
     }
 }
 
-/// Conditions that follow from others, at most.
+/// Maximum number of derived conditions.
 const CONSEQUENCES_MAX: usize = 1000;
 
 fn consequences(conditions: &[Expr]) -> Vec<Expr> {
@@ -42,7 +42,8 @@ fn consequences(conditions: &[Expr]) -> Vec<Expr> {
     for condition in conditions {
         super::push_down::split_and(condition.clone(), &mut |part| parts.push(part));
     }
-    // What equates a column with another, by each of the two; and what equates it with a constant.
+    // `links` holds the column equalities, under each of their columns. `constants` holds each column's
+    // equalities with constants.
     let (mut links, mut facts): (HashMap<_, Vec<_>>, HashMap<_, Vec<_>>) = Default::default();
     for part in &parts {
         match (part.function_name(), part.args()) {
@@ -77,7 +78,7 @@ fn consequences(conditions: &[Expr]) -> Vec<Expr> {
     parts.split_off(given)
 }
 
-/// The column that a condition equates with something.
+/// Returns the column on the left of an equality.
 fn fact_column(fact: &Expr) -> Option<ColumnId> {
     match (fact.function_name(), fact.args()) {
         (Some("="), [Expr::Column { index, .. }, _]) => Some(*index),
@@ -85,7 +86,7 @@ fn fact_column(fact: &Expr) -> Option<ColumnId> {
     }
 }
 
-/// From `column = constant` and `column = other column`: `other column = constant`.
+/// Derives `other = constant` from `column = constant` and `column = other`.
 fn substitute(constant: &Expr, link: &Expr) -> Option<Expr> {
     let (Expr::Call(fact), Expr::Call(pair)) = (constant, link) else { return None };
     if fact.func.name != "=" || pair.func.name != "=" || fact.collation != pair.collation {
@@ -101,7 +102,7 @@ fn substitute(constant: &Expr, link: &Expr) -> Option<Expr> {
         (false, true) => left,
         _ => return None,
     };
-    // The same comparison on the other column: only where both are compared alike.
+    // The comparison can be reused only if both columns have the same representation.
     if other.field_type().arrow() != column.field_type().arrow() {
         return None;
     }

@@ -1,4 +1,4 @@
-//! Columns that nobody reads are not computed.
+//! Column pruning: removes columns that no operator reads.
 
 use std::collections::HashSet;
 
@@ -8,7 +8,7 @@ use crate::optimizer::rules::push_down::{apply_schema, join_schema};
 use crate::plan::logical::{Aggregate, JoinKind, LogicalPlan, Scan};
 use crate::plan::schema::{ColumnId, Schema};
 
-/// Applies the rule; the root's own columns are all read.
+/// Applies the rule to a whole tree. All output columns of the root are needed.
 pub fn prune(plan: LogicalPlan) -> LogicalPlan {
     let needed = plan.schema().ids().collect();
     prune_node(plan, &needed)
@@ -40,7 +40,7 @@ fn prune_node(plan: LogicalPlan, needed: &Needed) -> LogicalPlan {
             LogicalPlan::Filter { input: Box::new(prune_node(*input, &below)), predicates }
         }
         LogicalPlan::Project { input, exprs, schema } => {
-            // What assigns a variable is computed, though nobody reads it.
+            // An expression that assigns a user variable is evaluated even if its value is unused.
             let columns = schema.columns.iter().cloned().zip(exprs);
             let kept = columns.filter(|(column, expr)| needed.contains(&column.id) || assigns(expr));
             let (columns, exprs): (Vec<_>, Vec<_>) = kept.unzip();
@@ -49,7 +49,7 @@ fn prune_node(plan: LogicalPlan, needed: &Needed) -> LogicalPlan {
             LogicalPlan::Project { input, exprs, schema: Schema::new(columns) }
         }
         LogicalPlan::Join(mut join) => {
-            // A mark that nobody looks at.
+            // A mark join whose mark is unused can be removed.
             if join.kind == JoinKind::Mark
                 && join.schema.columns.last().is_some_and(|mark| !needed.contains(&mark.id))
             {

@@ -1,8 +1,8 @@
-//! The conditions on outer columns come out of a subquery, to be tested where it is joined with the outer query.
+//! Pulls correlated predicates out of a subquery, so that they can become join conditions.
 //!
-//! They rise through filters, projections (which then show the columns they need), orders, inner joins, the preserved sides of
-//! other joins, and through groupings where they are equalities: `GROUP BY` of the inner side then keeps apart what belongs to
-//! different outer rows.
+//! Predicates move up through filters, projections (which then also output the columns they need), sorts,
+//! inner joins and the preserved sides of other joins. Equalities also move through aggregates: their inner
+//! columns are added to the grouping keys, which keeps the groups of different outer rows apart.
 
 use std::collections::HashSet;
 
@@ -13,8 +13,8 @@ use crate::optimizer::join_key;
 use crate::plan::logical::{Aggregate, JoinKind, LogicalPlan};
 use crate::plan::schema::{ColumnId, OutputColumn, Schema};
 
-/// A subquery without its conditions on outer columns, and these. What cannot be taken out stays. `once`: the same row may not
-/// come twice where it came once.
+/// Returns the subquery without its correlated predicates, and those predicates. Predicates that cannot be
+/// moved stay in place. If `preserve_distinct` is true, DISTINCT is not removed.
 pub fn pull_up(plan: LogicalPlan, once: bool) -> (LogicalPlan, Vec<Expr>) {
     match plan {
         LogicalPlan::Project { input, exprs, schema } => {
@@ -59,7 +59,7 @@ pub fn pull_up(plan: LogicalPlan, once: bool) -> (LogicalPlan, Vec<Expr>) {
     }
 }
 
-/// The columns of a projection with those that conditions above need.
+/// Extends a projection with the input columns that `conditions` need.
 fn shown(
     input: &LogicalPlan,
     mut exprs: Vec<Expr>,
@@ -91,7 +91,7 @@ fn through_groups(aggregate: Aggregate) -> (LogicalPlan, Vec<Expr>) {
     };
     let mut columns: Vec<OutputColumn> = schema.columns[..width].to_vec();
     for key in keys {
-        // Only bare columns: they keep their ids, by which the conditions know them.
+        // Only bare columns qualify, as they keep the ids that the conditions refer to.
         let Expr::Column { index, name, field_type } = &key else { return (whole, Vec::new()) };
         if !columns.iter().any(|column| column.id == *index) {
             columns.push(OutputColumn::computed(*index, &**name, field_type.clone()));
@@ -103,15 +103,15 @@ fn through_groups(aggregate: Aggregate) -> (LogicalPlan, Vec<Expr>) {
     (LogicalPlan::Aggregate(aggregate), pulled)
 }
 
-/// The inner side of an equality of something of `inner` with something of outside, where at most one inner value equals an
-/// outer one.
+/// Returns the inner side of a correlated equality, if at most one distinct inner value can equal an outer
+/// value.
 pub fn equality(condition: &Expr, inner: &LogicalPlan) -> Option<Expr> {
     let own = hashable(condition, inner)?;
     let (Expr::Call(call), ty) = (condition, own.field_type()) else { return None };
     (!ty.is_string() || ty.collation == call.collation).then(|| own.clone())
 }
 
-/// The inner side of an equality of something of `inner` with something of outside that a hash join can work by.
+/// Returns the inner side of a correlated equality, if a hash join can use it as a key.
 pub fn hashable<'e>(condition: &'e Expr, inner: &LogicalPlan) -> Option<&'e Expr> {
     let Expr::Call(call) = condition else { return None };
     let [a, b] = call.args.as_slice() else { return None };

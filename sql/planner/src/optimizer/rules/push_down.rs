@@ -1,5 +1,5 @@
-//! Conditions go down to the node nearest to the data, constant ones are decided, and an outer join whose NULL rows a condition
-//! throws away becomes an inner join.
+//! Predicate pushdown: moves filters as close to the scans as possible, evaluates constant ones, and converts
+//! outer joins to inner joins under null-rejecting filters.
 
 use std::collections::HashSet;
 
@@ -15,7 +15,7 @@ pub fn push_down(plan: LogicalPlan, eval: &EvalContext) -> LogicalPlan {
     push(plan, Vec::new(), eval)
 }
 
-/// The plan with `predicates` applied to its output.
+/// Returns `plan` with `predicates` applied to its output.
 fn push(plan: LogicalPlan, predicates: Vec<Expr>, eval: &EvalContext) -> LogicalPlan {
     match plan {
         LogicalPlan::Filter { input, predicates: own } => {
@@ -62,7 +62,7 @@ fn push(plan: LogicalPlan, predicates: Vec<Expr>, eval: &EvalContext) -> Logical
             table.input = Box::new(push(*table.input, below, eval));
             filtered(LogicalPlan::JsonTable(table), above)
         }
-        // What the steps read must be whole.
+        // The steps must see all rows of the recursion, so predicates stay above it.
         LogicalPlan::Recursion(mut recursion) => {
             for child in std::iter::once(&mut *recursion.seed).chain(&mut recursion.steps) {
                 let whole = std::mem::replace(child, LogicalPlan::dual());
@@ -71,7 +71,7 @@ fn push(plan: LogicalPlan, predicates: Vec<Expr>, eval: &EvalContext) -> Logical
             filtered(LogicalPlan::Recursion(recursion), predicates)
         }
         LogicalPlan::Window(window) => {
-            // Whole partitions may go, rows of one may not.
+            // Only predicates that remove whole partitions can move below a window.
             let ids: HashSet<ColumnId> = window.partition_by.iter().flat_map(Expr::columns).collect();
             let movable = |part: &Expr| {
                 !ids.is_empty() && within(part, &ids) && part.volatility() < Volatility::Volatile
@@ -88,12 +88,12 @@ fn filtered(plan: LogicalPlan, predicates: Vec<Expr>) -> LogicalPlan {
     if predicates.is_empty() { plan } else { LogicalPlan::Filter { input: Box::new(plan), predicates } }
 }
 
-/// No rows of these columns.
+/// Returns an empty plan with this schema.
 fn nothing(schema: &SchemaRef) -> LogicalPlan {
     LogicalPlan::Values { rows: Vec::new(), schema: schema.clone() }
 }
 
-/// The parts of a conjunction.
+/// Calls `each` on every conjunct of a conjunction.
 pub fn split_and(expr: Expr, each: &mut dyn FnMut(Expr)) {
     match expr {
         Expr::Call(call) if call.func.name == "and" => {
@@ -103,7 +103,7 @@ pub fn split_and(expr: Expr, each: &mut dyn FnMut(Expr)) {
     }
 }
 
-/// What a constant condition decides.
+/// Returns the truth value of a constant condition.
 fn truth(expr: &Expr) -> Option<bool> {
     match expr {
         Expr::Literal { value: Datum::Null, .. } => Some(false),
@@ -212,7 +212,7 @@ fn push_join(mut join: Join, predicates: Vec<Expr>, eval: &EvalContext) -> Logic
         });
     }
     let (mut left, mut right, mut above) = (Vec::new(), Vec::new(), Vec::new());
-    // Conditions above the join: down the sides whose rows all reach the output.
+    // Predicates above the join move only into sides that are not padded with NULLs.
     for predicate in predicates {
         let volatile = predicate.volatility() == Volatility::Volatile;
         match join.kind {
@@ -226,7 +226,7 @@ fn push_join(mut join: Join, predicates: Vec<Expr>, eval: &EvalContext) -> Logic
             _ => above.push(predicate),
         }
     }
-    // Conditions of the join itself: down the sides whose rows may be dropped.
+    // Join conditions move only into sides whose unmatched rows are discarded.
     for condition in on {
         let to_left = matches!(join.kind, JoinKind::Inner | JoinKind::Right | JoinKind::Semi);
         let to_right = !matches!(join.kind, JoinKind::Right | JoinKind::NullAwareAnti);
@@ -243,7 +243,7 @@ fn push_join(mut join: Join, predicates: Vec<Expr>, eval: &EvalContext) -> Logic
     filtered(LogicalPlan::Join(join), above)
 }
 
-/// An outer join is an inner one when a condition above it refuses the rows it makes up.
+/// Converts an outer join to an inner join if a predicate above it rejects the NULL-padded rows.
 fn simplify(
     kind: JoinKind,
     predicates: &[Expr],
@@ -258,7 +258,7 @@ fn simplify(
     if predicates.iter().any(|predicate| refuses_null(predicate, made_up)) { JoinKind::Inner } else { kind }
 }
 
-/// Whether a condition is never true when all `ids` are NULL.
+/// Returns whether a condition is null-rejecting: never true when all `ids` are NULL.
 fn refuses_null(expr: &Expr, ids: &HashSet<ColumnId>) -> bool {
     let null = |arg: &Expr| is_null_for_null(arg, ids);
     match (expr.function_name(), expr.args()) {
@@ -276,7 +276,7 @@ fn refuses_null(expr: &Expr, ids: &HashSet<ColumnId>) -> bool {
     }
 }
 
-/// Whether a value is certainly NULL when all `ids` are.
+/// Returns whether an expression is always NULL when all `ids` are NULL.
 fn is_null_for_null(expr: &Expr, ids: &HashSet<ColumnId>) -> bool {
     match expr {
         Expr::Column { index, .. } => ids.contains(index),
@@ -287,7 +287,7 @@ fn is_null_for_null(expr: &Expr, ids: &HashSet<ColumnId>) -> bool {
     }
 }
 
-/// Rebuilds an Apply's schema from its inputs and the value it computes, if it does.
+/// Rebuilds an Apply's schema from its inputs and its result column, if it has one.
 pub fn apply_schema(apply: &Apply, value: Option<OutputColumn>) -> SchemaRef {
     let mut columns = apply.outer.schema().columns.clone();
     match apply.kind {

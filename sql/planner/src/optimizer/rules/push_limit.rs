@@ -1,4 +1,4 @@
-//! A limit tells the scan below it how many rows will do, where nothing between them drops or adds rows.
+//! Limit pushdown: passes a limit to the scans below it, if no operator in between adds or removes rows.
 
 use crate::plan::exprs::children_mut;
 use crate::plan::logical::{LimitClause, LogicalPlan};
@@ -18,7 +18,7 @@ fn visit(plan: &mut LogicalPlan) {
 
 fn offer(plan: &mut LogicalPlan, limit: &LimitClause) {
     match plan {
-        // A sort in between is handled where its order is matched with an index.
+        // A sort in between is handled by physical planning, where its order is matched with an index.
         LogicalPlan::Project { input, .. } => offer(input, limit),
         LogicalPlan::Scan(scan) => scan.limit = Some(limit.clone()),
         LogicalPlan::Union { inputs, .. } => inputs.iter_mut().for_each(|input| offer(input, limit)),

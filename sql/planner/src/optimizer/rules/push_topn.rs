@@ -1,7 +1,8 @@
-//! The first rows of a union or of an outer join's preserved side: each input need not give more of them than are wanted.
+//! TopN pushdown through unions and outer joins.
 //!
-//! `ORDER BY … LIMIT` over `UNION ALL` takes that many rows of each input first; over a left join whose left side has all the
-//! columns of the order, of the left side: every left row comes out at least once.
+//! `ORDER BY … LIMIT` over `UNION ALL` is also applied to each input. Over a left join it is also applied to
+//! the left side if that has all the sort columns, because every left row appears at least once in the
+//! output.
 
 use rutile_expr::Expr;
 
@@ -26,7 +27,7 @@ pub fn push_topn(mut plan: LogicalPlan) -> LogicalPlan {
     plan
 }
 
-/// Rows to read for a limit, where its numbers are known.
+/// Returns the offset plus the count of a limit, if both are constants.
 fn rows_wanted(limit: &LimitClause) -> Option<i64> {
     let number = |expr: &Option<Expr>| match expr {
         None => Some(0),
@@ -73,7 +74,7 @@ fn offer(plan: &mut LogicalPlan, keys: Option<&[SortKey]>, rows: i64) {
     }
 }
 
-/// Keys that are bare columns of `schema`, as what computes them; `None` when that is no bare column either.
+/// Rewrites sort keys through `exprs`. Returns `None` unless every key is a bare column before and after.
 fn through(keys: &[SortKey], schema: &SchemaRef, exprs: &[Expr]) -> Option<Vec<SortKey>> {
     let below = |key: &SortKey| {
         let Expr::Column { index, .. } = &key.expr else { return None };
@@ -83,7 +84,7 @@ fn through(keys: &[SortKey], schema: &SchemaRef, exprs: &[Expr]) -> Option<Vec<S
     keys.iter().map(below).collect()
 }
 
-/// Puts an order and a limit on a plan, unless there is a limit already.
+/// Adds a sort and a limit on top of a plan, unless it already has a limit.
 fn cut(plan: &mut LogicalPlan, keys: Option<Vec<SortKey>>, rows: i64) {
     if matches!(plan, LogicalPlan::Limit { .. } | LogicalPlan::Values { .. }) {
         return;

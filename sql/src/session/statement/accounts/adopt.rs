@@ -1,7 +1,8 @@
-//! Accounts of another server, from the dump of its database `mysql`.
+//! Imports accounts from a dump of another server's `mysql` database.
 //!
-//! The tables of `mysql` are computed here. A session that writes to them, as one does that reads a dump, writes to tables of its own
-//! (`ddl::own_tables`); FLUSH PRIVILEGES then makes accounts of their rows, as it makes MySQL read its tables again.
+//! The tables in `mysql` are virtual. A session that writes to them, for example while loading a dump, writes
+//! to temporary shadow tables instead. FLUSH PRIVILEGES then creates accounts from their rows, just as it
+//! makes MySQL reload its grant tables.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,7 +21,7 @@ use rutile_error::{Error, Result};
 use rutile_parser::ParseOptions;
 use rutile_parser::parse_one;
 
-/// A row by its columns' names in lower case; NULL is left out.
+/// A row of a grant table, keyed by lowercase column name. NULL values are omitted.
 struct Row(AHashMap<String, String>);
 
 impl Row {
@@ -40,13 +41,13 @@ impl Row {
         AccountName::new(self.text("user"), self.text("host"))
     }
 
-    /// Those privileges whose columns say yes.
+    /// Returns the privileges whose columns are `Y`.
     fn privileges(&self) -> Privileges {
         let given = Privileges::columns().filter(|(_, column)| self.is_yes(&column.to_lowercase()));
         given.fold(Privileges::NONE, |all, (privilege, _)| all.or(privilege))
     }
 
-    /// Those that a column lists.
+    /// Returns the privileges listed in a SET column.
     fn listed(&self, column: &str) -> Privileges {
         let names = self.text(column).split(',').filter_map(|name| Privileges::named(&name.to_uppercase()));
         names.fold(Privileges::NONE, Privileges::or)
@@ -54,7 +55,7 @@ impl Row {
 }
 
 impl Session {
-    /// Takes on the accounts that the session's own tables of `mysql` hold, if it has any.
+    /// Imports the accounts in the session's shadow copies of the grant tables, if it has any.
     pub(in crate::session) async fn adopt_accounts(&mut self) -> Result<()> {
         if self.schema().temporary("mysql", "user").is_none() {
             return Ok(());
@@ -86,7 +87,7 @@ impl Session {
         self.instance.catalog.change_accounts(change).await
     }
 
-    /// What the tables beside `user` say of these accounts.
+    /// Adds the grants and roles from the grant tables other than `user`.
     async fn add_grants(&mut self, found: &mut BTreeMap<AccountName, Account>) -> Result<()> {
         for row in self.own_rows("db").await? {
             if let Some(account) = found.get_mut(&row.account()) {
@@ -132,7 +133,7 @@ impl Session {
         Ok(())
     }
 
-    /// All rows of the session's own table in `mysql`; none if it has none of that name.
+    /// Returns all rows of the session's shadow copy of a `mysql` table, or no rows if there is no copy.
     async fn own_rows(&mut self, table: &str) -> Result<Vec<Row>> {
         if self.schema().temporary("mysql", table).is_none() {
             return Ok(Vec::new());
@@ -140,7 +141,7 @@ impl Session {
         let text = format!("SELECT * FROM mysql.{table}");
         let statement = Arc::new(parse_one(text.as_bytes(), ParseOptions::default())?.statement);
         let answer = Box::pin(self.run(statement, Request::default(), CancellationToken::new())).await?;
-        let QueryResult::Rows(result) = answer else { return Err(Error::internal("a SELECT without rows")) };
+        let QueryResult::Rows(result) = answer else { return Err(Error::internal("SELECT returned no result set")) };
         let (batches, _held) = result.rows.collect(&result.context.memory).await?;
         self.end_execution(&result.context).await?;
         let columns = &result.schema.columns;
@@ -158,14 +159,15 @@ impl Session {
     }
 }
 
-/// The account of a row of `mysql.user`, or why there is none: nothing is said of those that every MySQL has.
+/// Converts a row of `mysql.user` to an account. The error is the reason for skipping it, or `None` for
+/// MySQL's built-in accounts, which are skipped silently.
 fn account(row: &Row) -> Result<Account, Option<String>> {
     let name = row.account();
     if name.user.starts_with("mysql.") {
         return Err(None);
     }
     if name.user == "root" {
-        return Err(Some("root stays as it is".to_owned()));
+        return Err(Some("root is never overwritten".to_owned()));
     }
     let mut account = Account::new(name);
     account.plugin = AuthPlugin::from_name(row.text("plugin")).map_err(|error| Some(error.to_string()))?;
@@ -176,7 +178,7 @@ fn account(row: &Row) -> Result<Account, Option<String>> {
         tls: match row.text("ssl_type") {
             "" => Tls::None,
             "ANY" => Tls::Ssl,
-            _ => return Err(Some("it has to show a certificate".to_owned())),
+            _ => return Err(Some("it requires a client certificate".to_owned())),
         },
         queries_per_hour: row.number("max_questions").unwrap_or(0),
         updates_per_hour: row.number("max_updates").unwrap_or(0),
@@ -193,7 +195,7 @@ fn account(row: &Row) -> Result<Account, Option<String>> {
     let attributes: Map<String, Value> =
         serde_json::from_str(row.text("user_attributes")).unwrap_or_default();
     if attributes.contains_key("Restrictions") {
-        return Err(Some("some of its privileges are revoked in part".to_owned()));
+        return Err(Some("it has partial revokes".to_owned()));
     }
     if let Some(old) = attributes.get("additional_password").and_then(Value::as_str) {
         account.old_auth = old.as_bytes().to_vec();

@@ -12,10 +12,10 @@ use rutile_error::{Error, Result};
 use rutile_parser::ast;
 use rutile_parser::ast::{Grant, GrantLevel, Revoke, SetRole};
 
-/// What a statement is about.
+/// The privilege level of a GRANT or REVOKE.
 enum Scope {
     Server,
-    /// A pattern.
+    /// A database name pattern.
     Database(String),
     Table {
         database: String,
@@ -23,22 +23,22 @@ enum Scope {
     },
 }
 
-/// What a statement gives or takes.
+/// The privileges that a statement grants or revokes.
 #[derive(Default)]
 struct Named {
-    /// ALL was said.
+    /// ALL was specified.
     all: bool,
     privileges: Privileges,
-    /// On single columns.
+    /// Column-level privileges.
     columns: BTreeMap<String, Privileges>,
     dynamic: Vec<&'static str>,
-    /// Nothing but dynamic privileges was named.
+    /// Only dynamic privileges were specified.
     only_dynamic: bool,
-    /// Names of no privilege.
+    /// Names that match no privilege.
     unknown: Vec<String>,
 }
 
-/// The note about somebody whom IGNORE UNKNOWN USER passes over.
+/// Returns the warning for an account that IGNORE UNKNOWN USER skips.
 pub(super) fn ignored(name: &AccountName) -> (u16, String) {
     let error = Error::UserDoesNotExist { user: name.user.clone() };
     (error.code(), error.to_string())
@@ -54,7 +54,7 @@ fn no_such_grant(name: &AccountName, scope: &Scope) -> Error {
 }
 
 impl Named {
-    /// What a statement names, if it can be granted there.
+    /// Resolves the privilege names and checks that they are valid at this level.
     fn new(list: &[ast::Privilege], scope: &Scope) -> Result<Named> {
         let mut named = Named { only_dynamic: true, ..Named::default() };
         for ast::Privilege { name, columns } in list {
@@ -101,12 +101,12 @@ impl Named {
         }
     }
 
-    /// On tables and columns.
+    /// Returns the union of the table-level and column-level privileges.
     fn total(&self) -> Privileges {
         self.columns.values().fold(self.privileges, |all, column| all.or(*column))
     }
 
-    /// Adds to what somebody has.
+    /// Adds the privileges to `grants`.
     fn give(&self, grants: &mut Grants, scope: &Scope, option: bool, by: &Access) {
         let privileges = if option { self.privileges.or(Privileges::GRANT) } else { self.privileges };
         match scope {
@@ -114,7 +114,7 @@ impl Named {
                 if !self.only_dynamic {
                     grants.global = grants.global.or(privileges);
                 }
-                // Whoever grants ALL gives of these what it may give.
+                // GRANT ALL includes only the dynamic privileges that the grantor may grant.
                 let all =
                     DYNAMIC.iter().filter(|name| self.all && by.grants.dynamic.get(**name) == Some(&true));
                 for name in self.dynamic.iter().chain(all) {
@@ -139,7 +139,7 @@ impl Named {
         grants.tidy();
     }
 
-    /// Takes from what somebody has; `None` if that is not there.
+    /// Removes the privileges from `grants`. Returns `None` if they were not granted.
     fn take(&self, grants: &mut Grants, scope: &Scope) -> Option<()> {
         match scope {
             Scope::Server => {
@@ -159,7 +159,7 @@ impl Named {
                     return None;
                 }
                 grant.privileges = grant.privileges.without(self.privileges);
-                // Without the table nobody keeps single columns of it.
+                // Revoking a table privilege also revokes it on the table's columns.
                 grant.columns.values_mut().for_each(|known| *known = known.without(self.privileges));
                 for (column, privileges) in &self.columns {
                     let known = grant.column_mut(column);
@@ -176,7 +176,7 @@ impl Named {
 }
 
 impl Session {
-    /// MySQL advises against SUPER, and so it says here.
+    /// Warns that SUPER is deprecated, as MySQL does.
     fn remark_super(&self, privileges: &[ast::Privilege]) {
         if privileges.iter().any(|privilege| privilege.name == "SUPER") {
             let warning = Error::DeprecatedSuperPrivilege;
@@ -201,7 +201,7 @@ impl Session {
         })
     }
 
-    /// Whoever gives or takes a privilege must have it, and the right to give it.
+    /// Checks that the current account holds the privileges and GRANT OPTION.
     fn check_grantor(&self, named: &Named, scope: &Scope) -> Result<()> {
         let access = self.state.access();
         let wanted = named.total().or(Privileges::GRANT);
@@ -247,8 +247,8 @@ impl Session {
         Ok(())
     }
 
-    /// `AS user WITH ROLE …` limits what is granted to what that user may do, where privileges can be taken back in part. They cannot
-    /// here, so it changes nothing, as in MySQL without `partial_revokes`.
+    /// Validates `AS user WITH ROLE …`. The clause only matters with partial revokes, which are not
+    /// supported, so it has no effect, as in MySQL without `partial_revokes`.
     fn check_grant_as(&self, user: &ast::Account, roles: Option<&SetRole>, scope: &Scope) -> Result<()> {
         if !matches!(scope, Scope::Server) {
             return Err(Error::UnsupportedUseOfGrantAs);
@@ -322,7 +322,7 @@ impl Session {
     }
 }
 
-/// What REVOKE says of an account that is not there.
+/// Returns the error of REVOKE for an account that does not exist.
 fn not_revoked(name: &AccountName, asked: Option<&(Named, Scope)>) -> Error {
     match asked {
         Some((named, scope)) if !(named.all && matches!(scope, Scope::Server)) => no_such_grant(name, scope),
@@ -330,7 +330,8 @@ fn not_revoked(name: &AccountName, asked: Option<&(Named, Scope)>) -> Error {
     }
 }
 
-/// The table in its own spelling. Only who may create it can have privileges on one that is not there.
+/// Resolves the table to its stored spelling. A grant on a missing table is allowed only if it includes
+/// CREATE.
 fn known_table(scope: Scope, named: &Named, schema: &InfoSchema) -> Result<Scope> {
     let Scope::Table { database, table } = scope else { return Ok(scope) };
     let Some(info) = schema.table(&database, &table) else {

@@ -1,4 +1,5 @@
-//! Statements about accounts, and KILL. Each is a change of the set of all accounts ([`AccountSet`]), made in one transaction.
+//! Account management statements and KILL. Each account statement changes the `AccountSet` in one
+//! transaction.
 
 mod adopt;
 mod grant;
@@ -16,7 +17,7 @@ use rutile_parser::ast::{Kill, Statement};
 use rutile_planner::context::StatementContext;
 
 impl Session {
-    /// The account that a statement means.
+    /// Resolves an account reference, including `CURRENT_USER`.
     fn named(&self, account: &ast::Account) -> AccountName {
         match account.current {
             true => self.state.account.read().clone(),
@@ -32,7 +33,7 @@ impl Session {
         self.warnings.push(level, code, message);
     }
 
-    /// Runs one of the statements about accounts.
+    /// Runs an account management statement.
     pub(crate) async fn change_accounts(&mut self, statement: &Statement) -> Result<QueryResult> {
         match statement {
             Statement::CreateUser(create) => return self.create_users(create).await,
@@ -54,12 +55,12 @@ impl Session {
             }
             Statement::SetRole(roles) => self.set_role(roles)?,
             Statement::SetDefaultRole { roles, users } => self.set_default_roles(roles, users).await?,
-            _ => return Err(Error::internal("not a statement about accounts")),
+            _ => return Err(Error::internal("not an account management statement")),
         }
         Ok(QueryResult::Ok(self.ok()))
     }
 
-    /// `KILL [QUERY | CONNECTION] id`
+    /// Runs `KILL [QUERY | CONNECTION] id`.
     pub(crate) fn kill(&mut self, kill: &Kill, ctx: &StatementContext) -> Result<()> {
         let (datum, _) = self.constant(&kill.id, ctx)?;
         let id = datum.as_u64().or_else(|| datum.as_i64().and_then(|id| u64::try_from(id).ok()));
@@ -67,7 +68,12 @@ impl Session {
         self.kill_connection(id, kill.query)
     }
 
-    /// Stops a connection's statement, or the connection.
+    /// Kills a connection, or only its running statement if `query_only` is set.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `NoSuchThread` if the id is unknown, `KillDenied` if the account may not kill it, or
+    /// `QueryInterrupted` if the session kills itself.
     pub fn kill_connection(&mut self, id: u64, query_only: bool) -> Result<()> {
         let target = self.instance.connection(id).ok_or(Error::NoSuchThread { id })?;
         let access = self.state.access();

@@ -61,7 +61,8 @@ impl Session {
         self.drop_accounts("DROP ROLE", if_exists, self.all_named(roles)).await
     }
 
-    /// Whoever has a role WITH ADMIN OPTION may give and take it; ROLE_ADMIN any.
+    /// Checks that the account may grant and revoke the roles: it holds them WITH ADMIN OPTION, or has
+    /// ROLE_ADMIN.
     fn check_role_admin(&self, roles: &[AccountName]) -> Result<()> {
         let snapshot = self.instance.catalog.snapshot();
         let own = snapshot.accounts().get(&self.state.account.read());
@@ -154,7 +155,7 @@ impl Session {
         Ok(())
     }
 
-    /// The roles a statement chooses among those of an account.
+    /// Returns the roles that `set` selects from those granted to an account.
     fn chosen(
         &self,
         set: &SetRole,
@@ -188,7 +189,7 @@ impl Session {
         self.change_default_roles(roles, self.all_named(users)).await
     }
 
-    /// The same of ALTER USER: everybody may choose among their own.
+    /// Sets default roles, also for ALTER USER. Changing one's own default roles needs no privilege.
     pub(super) async fn change_default_roles(&self, roles: &SetRole, users: Vec<AccountName>) -> Result<()> {
         let own = self.state.account.read().clone();
         if users.iter().any(|user| *user != own) {

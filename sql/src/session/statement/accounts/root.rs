@@ -1,16 +1,20 @@
-//! The password of a new cluster's root.
+//! Initial root password of a new cluster.
 
 use crate::instance::{Instance, now_micros};
 use rutile_catalog::privilege::password::{hash_password, random_password};
 use rutile_catalog::privilege::{Account, AccountSet};
 use rutile_error::Result;
 
-/// 119 bits.
+/// Length of a generated password, which gives 119 bits of entropy.
 const PASSWORD_LENGTH: usize = 20;
 
 impl Instance {
-    /// Gives root a password where it has none: the one given, or, if `make_up` is said and no account was ever changed, a new one, which
-    /// is answered.
+    /// Sets the root password if root has none. Uses `given` if present. Otherwise, if `generate` is set and
+    /// no account has ever been changed, generates a password and returns it.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the account change cannot be committed.
     pub async fn secure_root(&self, given: Option<String>, make_up: bool) -> Result<Option<String>> {
         let name = Account::root().name;
         let is_open = |accounts: &AccountSet| accounts.get(&name).is_some_and(|root| root.auth.is_empty());

@@ -20,14 +20,14 @@ const MISSING: &str = "User account does not exist";
 const USER_CHARS_MAX: usize = 32;
 const HOST_CHARS_MAX: usize = 255;
 
-/// `Operation … failed for 'a'@'%' (reason),'b'@'%' (reason)`
+/// Returns the error `Operation … failed for 'a'@'%' (reason),'b'@'%' (reason)`.
 pub(super) fn failed(operation: &'static str, names: &[AccountName], reason: &str) -> Error {
     let reason = if reason.is_empty() { String::new() } else { format!(" ({reason})") };
     let users: Vec<String> = names.iter().map(|name| format!("{name}{reason}")).collect();
     Error::UserOperationFailed { operation, users: users.join(",") }
 }
 
-/// Whether names are as long as names may be.
+/// Checks that user and host names do not exceed their maximum lengths.
 pub(super) fn check_lengths(names: &[AccountName]) -> Result<()> {
     for name in names {
         for (text, what, max) in
@@ -42,17 +42,17 @@ pub(super) fn check_lengths(names: &[AccountName]) -> Result<()> {
     Ok(())
 }
 
-/// What is asked of new passwords where an account says nothing of its own.
+/// Global password policy. It applies where an account has no setting of its own.
 #[derive(Clone, Copy)]
 struct Policy {
     require_current: bool,
     history: u64,
     reuse_days: u64,
-    /// Of passwords that are made up.
+    /// Length of generated passwords.
     length: usize,
 }
 
-/// A password that was made up, to be told once.
+/// A generated password, which is returned to the client once.
 struct Generated {
     name: AccountName,
     password: String,
@@ -107,7 +107,7 @@ impl Session {
         self.tell(generated)
     }
 
-    /// `ALTER USER`: everybody may change their own password, the rest needs CREATE USER.
+    /// Runs `ALTER USER`. Any account may change its own password; everything else requires CREATE USER.
     pub(super) async fn alter_users(&mut self, alter: &CreateUser) -> Result<QueryResult> {
         let names: Vec<_> = alter.users.iter().map(|(account, _)| self.named(account)).collect();
         if let Some(roles) = &alter.default_roles {
@@ -157,7 +157,7 @@ impl Session {
         self.drop_accounts("DROP USER", if_exists, self.all_named(users)).await
     }
 
-    /// Accounts or roles go, and with them what refers to them.
+    /// Drops accounts or roles, and removes them from the roles of other accounts.
     pub(super) async fn drop_accounts(
         &self,
         operation: &'static str,
@@ -197,7 +197,8 @@ impl Session {
         Ok(())
     }
 
-    /// Views answer by the rights of whoever they name: they cannot be used without the account.
+    /// Checks that no account is the definer of a view, which would become unusable. With
+    /// ALLOW_NONEXISTENT_DEFINER this is only a warning.
     fn check_definers(&self, operation: &'static str, names: &[AccountName]) -> Result<()> {
         let schema = self.instance.catalog.snapshot();
         let definers =
@@ -276,7 +277,7 @@ impl Session {
         }
     }
 
-    /// The passwords that were made up, if any.
+    /// Returns the generated passwords as a result set, or OK if there are none.
     fn tell(&mut self, generated: Vec<Generated>) -> Result<QueryResult> {
         if generated.is_empty() {
             return Ok(QueryResult::Ok(self.ok()));
@@ -308,7 +309,7 @@ impl Session {
     }
 }
 
-/// An ALTER USER that says nothing but whom it is about.
+/// Returns the ALTER USER statement with all account options cleared.
 fn only_users(alter: &CreateUser) -> CreateUser {
     CreateUser {
         if_clause: alter.if_clause,
@@ -328,7 +329,7 @@ fn unknown_id(name: &str) -> Error {
     Error::UserDoesNotExist { user: name.to_owned() }
 }
 
-/// Whether whoever changes a password has proven the present one as far as that is asked for.
+/// Verifies the current password in the REPLACE clause, and requires the clause where the policy does.
 fn check_replaced(account: &Account, option: &AuthOption, is_own: bool, policy: Policy) -> Result<()> {
     let changes = option.password.is_some() || option.random_password;
     match &option.replace {
@@ -341,7 +342,7 @@ fn check_replaced(account: &Account, option: &AuthOption, is_own: bool, policy: 
     }
 }
 
-/// Gives an account another proof; the password, if it was made up.
+/// Updates an account's credentials. Returns the password if it was generated.
 fn apply_auth(
     account: &mut Account,
     option: &AuthOption,
@@ -361,7 +362,7 @@ fn apply_auth(
         account.plugin = AuthPlugin::from_name(plugin)?;
         account.auth.clear();
         account.old_auth.clear();
-        // Who had a password must choose another one.
+        // Changing the plugin of an existing account expires its password.
         account.terms.expired |= !is_new;
     }
     let generated = option.random_password.then(|| random_password(policy.length));
@@ -378,7 +379,7 @@ fn apply_auth(
     Ok(generated.map(|password| Generated { name: account.name.clone(), password }))
 }
 
-/// Refuses a password that the account had too recently.
+/// Rejects a password that is in the account's password history.
 fn check_past(account: &Account, password: &str) -> Result<()> {
     let is_known = |past: &PastPassword| verify(&past.auth, password.as_bytes());
     match account.terms.past.iter().any(is_known) {
@@ -390,7 +391,7 @@ fn check_past(account: &Account, password: &str) -> Result<()> {
     }
 }
 
-/// The proof, and what is remembered of it.
+/// Stores the password hash and updates the password history.
 fn set_auth(account: &mut Account, auth: Vec<u8>, policy: Policy) {
     const DAY_MS: u64 = 86_400_000;
     let now_ms = now_micros() / 1000;
@@ -410,7 +411,7 @@ fn set_auth(account: &mut Account, auth: Vec<u8>, policy: Policy) {
     });
 }
 
-/// The conditions with what a statement says of them.
+/// Applies the statement's account options to `options`.
 fn changed_terms(mut terms: Terms, statement: &CreateUser) -> Result<Terms> {
     if let Some(requirements) = &statement.require {
         terms.tls = match requirements.as_slice() {

@@ -1,5 +1,5 @@
-//! Money that is moved between accounts, each time with a line in a ledger: every reader sees the same total, and in the end
-//! the accounts are what the ledger says.
+//! Bank workload: transfers money between accounts and records each transfer in a ledger. Every reader must
+//! see the same total, and the final balances must match the ledger.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,11 +20,11 @@ pub const TABLES: [&str; 3] = [
     "INSERT INTO test.accounts VALUES (0,1000),(1,1000),(2,1000),(3,1000),(4,1000),(5,1000),(6,1000),(7,1000)",
 ];
 
-/// What the clients know.
+/// Outcomes observed by the bank clients.
 #[derive(Default)]
 pub struct Bank {
     pub transfers: Count,
-    /// Totals that were read.
+    /// Reads of the total balance.
     pub totals: Count,
     committed: Mutex<BTreeSet<i64>>,
     refused: Mutex<BTreeSet<i64>>,
@@ -32,7 +32,7 @@ pub struct Bank {
 }
 
 impl Bank {
-    /// Moves money until told to stop.
+    /// Runs transfers until the workload stops.
     pub async fn transfer(self: Arc<Self>, clients: Arc<Clients>, at: usize, optimistic: bool) {
         let mut session = clients.session(at);
         if optimistic {
@@ -64,7 +64,7 @@ impl Bank {
         }
     }
 
-    /// Reads the total until told to stop.
+    /// Reads and checks the total balance until the workload stops.
     pub async fn watch(self: Arc<Self>, clients: Arc<Clients>, at: usize, in_parts: bool) {
         let mut session = clients.session(at);
         while clients.goes_on() {
@@ -102,7 +102,7 @@ impl Bank {
         }
         let ghosts: Vec<i64> = self.refused.lock().intersection(&ids).copied().collect();
         if !ghosts.is_empty() {
-            wrong.push(format!("transfers that were refused have happened: {ghosts:?}"));
+            wrong.push(format!("rejected transfers were applied: {ghosts:?}"));
         }
         wrong
     }
@@ -115,7 +115,7 @@ async fn total(session: &mut Session) -> Result<i64, Failure> {
     Ok(rows.iter().sum())
 }
 
-/// One account after the other, in one transaction.
+/// Sums the balances with one query per account, in a single transaction.
 async fn total_in_parts(session: &mut Session) -> Result<i64, Failure> {
     session.change("START TRANSACTION READ ONLY", ()).await?;
     let mut total = 0;
@@ -132,7 +132,7 @@ async fn total_in_parts(session: &mut Session) -> Result<i64, Failure> {
     Ok(total)
 }
 
-/// One transfer. Only a commit has an unknown outcome: whatever fails before it leaves nothing behind.
+/// Runs one transfer. Only `COMMIT` can have an unknown outcome; any earlier failure leaves no changes.
 async fn once(
     session: &mut Session,
     id: i64,
@@ -153,7 +153,7 @@ async fn once(
         session.change("INSERT INTO ledger VALUES (?, ?, ?, ?)", (id, source, target, amount)).await
     };
     if let Err(failure) = prepared.await {
-        // A connection that is given up ends its transaction.
+        // Dropping the connection rolls back its transaction.
         if session.change("ROLLBACK", ()).await.is_err() {
             session.lose();
         }

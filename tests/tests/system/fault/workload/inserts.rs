@@ -1,5 +1,5 @@
-//! Rows that are inserted once: those that were acknowledged are there, those that were refused are not, and the indexes
-//! agree with the table.
+//! Insert workload: acknowledged rows must exist exactly once, rejected rows must not exist, and the indexes
+//! must match the table.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ pub const TABLES: [&str; 1] =
     ["CREATE TABLE test.inserts (id BIGINT PRIMARY KEY AUTO_INCREMENT, n BIGINT NOT NULL, \
      w INT, note VARCHAR(40), UNIQUE KEY note (note), KEY w (w, n))"];
 
-/// What the clients know.
+/// Outcomes observed by the insert clients.
 #[derive(Default)]
 pub struct Inserts {
     pub count: Count,
@@ -22,7 +22,7 @@ pub struct Inserts {
 }
 
 impl Inserts {
-    /// Inserts until told to stop.
+    /// Inserts rows until the workload stops.
     pub async fn insert(self: Arc<Self>, clients: Arc<Clients>, w: usize) {
         let mut session = clients.session(w);
         let mut n = w as i64;
@@ -51,7 +51,7 @@ impl Inserts {
         let there: Vec<i64> = ask(clients, "SELECT n FROM inserts IGNORE INDEX (note, w)").await;
         let rows: BTreeSet<i64> = there.iter().copied().collect();
         if rows.len() != there.len() {
-            wrong.push(format!("{} rows are there twice", there.len() - rows.len()));
+            wrong.push(format!("{} rows are duplicated", there.len() - rows.len()));
         }
         let lost: Vec<i64> = self.acknowledged.lock().difference(&rows).copied().collect();
         if !lost.is_empty() {
@@ -59,7 +59,7 @@ impl Inserts {
         }
         let ghosts: Vec<i64> = self.refused.lock().intersection(&rows).copied().collect();
         if !ghosts.is_empty() {
-            wrong.push(format!("rows that were refused are there: {ghosts:?}"));
+            wrong.push(format!("rejected rows exist: {ghosts:?}"));
         }
         let by_number: Vec<i64> = ask(clients, "SELECT n FROM inserts FORCE INDEX (w) WHERE w >= 0").await;
         let notes: Vec<String> =

@@ -1,4 +1,4 @@
-//! What clients do while faults happen, and what must be true of it afterwards.
+//! Workloads that run during fault injection, and the invariants checked afterwards.
 
 pub mod bank;
 pub mod inserts;
@@ -21,26 +21,26 @@ use inserts::Inserts;
 use queue::Queue;
 use registers::{Access, Registers};
 
-/// What all clients share.
+/// State shared by all workload clients.
 pub struct Clients {
     pub servers: Vec<SocketAddr>,
     pub client: Client,
     stop: AtomicBool,
     epoch: Instant,
-    /// Deliberate mistakes, to see that they are found.
+    /// Bug injected on purpose to test the checkers.
     pub mistake: Mistake,
 }
 
-/// A mistake of the clients that the checks must find.
+/// A deliberate client bug that the checkers must detect.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Mistake {
     #[default]
     None,
-    /// Transfers are two transactions.
+    /// Each transfer is split into two transactions.
     TornTransfers,
-    /// Reads of registers are of two seconds ago.
+    /// Register reads use a snapshot that is two seconds old.
     StaleReads,
-    /// Rows are called acknowledged before the server answers.
+    /// Rows are recorded as acknowledged before the server responds.
     EarlyAcknowledgement,
 }
 
@@ -49,7 +49,7 @@ impl Clients {
         !self.stop.load(Ordering::Relaxed)
     }
 
-    /// Nanoseconds since the start.
+    /// Returns the nanoseconds since the workload started.
     pub fn now(&self) -> u64 {
         self.epoch.elapsed().as_nanos() as u64
     }
@@ -59,7 +59,7 @@ impl Clients {
     }
 }
 
-/// How often something came through, by kind of work.
+/// Operation outcome counters of one workload.
 #[derive(Default)]
 pub struct Count {
     pub done: AtomicU64,
@@ -72,7 +72,7 @@ impl Count {
         self.done.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Counts a failure and pauses, as clients do.
+    /// Counts a failure and backs off briefly.
     pub async fn failed(&self, unknown: bool) {
         let counter = if unknown { &self.unknown } else { &self.refused };
         counter.fetch_add(1, Ordering::Relaxed);
@@ -87,11 +87,11 @@ impl Count {
 impl std::fmt::Display for Count {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let number = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        write!(f, "{} done, {} refused, {} unknown", self.get(), number(&self.refused), number(&self.unknown))
+        write!(f, "{} done, {} rejected, {} unknown", self.get(), number(&self.refused), number(&self.unknown))
     }
 }
 
-/// All clients at work.
+/// All running workloads.
 pub struct Work {
     clients: Arc<Clients>,
     pub bank: Arc<Bank>,
@@ -102,7 +102,7 @@ pub struct Work {
 }
 
 impl Work {
-    /// Makes the tables and starts the clients.
+    /// Creates the tables and starts the clients.
     pub async fn start(cluster: &Cluster, mistake: Mistake) -> Self {
         let tables = bank::TABLES.iter().chain(&registers::TABLES).chain(&inserts::TABLES);
         for statement in tables.chain(&queue::TABLES) {
@@ -143,19 +143,19 @@ impl Work {
         work
     }
 
-    /// How much each kind of client has done.
+    /// Returns the number of successful operations of each kind of client.
     fn progress(&self) -> [u64; 7] {
         let [sql, raw, txn] = self.registers.counts();
         let (transfers, totals) = (self.bank.transfers.get(), self.bank.totals.get());
         [transfers, totals, self.inserts.count.get(), self.queue.count.get(), sql, raw, txn]
     }
 
-    /// Waits until every kind of client gets something done from now on.
+    /// Waits until every kind of client has completed several more operations.
     pub async fn goes_on(&self) {
         let before = self.progress();
         let all = || async { self.progress().iter().zip(before).all(|(now, before)| *now > before + 3) };
         if !holds_within(TIMEOUT, all).await {
-            panic!("clients do not go on: {before:?} before, {:?} now\n{}", self.progress(), self.summary());
+            panic!("clients make no progress: {before:?} before, {:?} now\n{}", self.progress(), self.summary());
         }
     }
 
@@ -171,7 +171,7 @@ impl Work {
         )
     }
 
-    /// Stops the clients; answers everything that is wrong.
+    /// Stops the clients and returns all invariant violations.
     pub async fn check(self) -> Vec<String> {
         self.clients.stop.store(true, Ordering::Relaxed);
         println!("{}", self.summary());
@@ -186,7 +186,7 @@ impl Work {
     }
 }
 
-/// A question that must be answered now that nothing is wrong any more.
+/// Runs a query after the faults have healed, retrying until it succeeds or times out.
 pub async fn ask<T: mysql_async::prelude::FromRow + Send + 'static>(
     clients: &Clients,
     question: &str,

@@ -1,4 +1,4 @@
-//! A queue of jobs that workers share: each job is done once, whatever happens to stores, servers and the tables' definitions.
+//! Job queue workload: each job must be processed exactly once despite faults and concurrent schema changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use rutile_tests::cluster::sql::{Failure, Session};
 
 use super::{Clients, Count, ask};
 
-/// Jobs that a worker adds when it finds none.
+/// Number of jobs that a worker enqueues when the queue is empty.
 const JOBS_ADDED: i64 = 10;
 
 pub const TABLES: [&str; 2] = [
@@ -17,7 +17,7 @@ pub const TABLES: [&str; 2] = [
     "CREATE TABLE test.results (id BIGINT PRIMARY KEY AUTO_INCREMENT, job BIGINT NOT NULL, KEY (job))",
 ];
 
-/// What the workers know.
+/// Outcomes observed by the workers.
 #[derive(Default)]
 pub struct Queue {
     pub count: Count,
@@ -26,7 +26,7 @@ pub struct Queue {
 }
 
 impl Queue {
-    /// Does jobs until told to stop; `skips`: passes by those that others are at.
+    /// Processes jobs until the workload stops, with `SKIP LOCKED` if `skip_locked` is set.
     pub async fn work(self: Arc<Self>, clients: Arc<Clients>, at: usize, skips: bool) {
         let mut session = clients.session(at);
         while clients.goes_on() {
@@ -37,7 +37,7 @@ impl Queue {
                 }
                 Ok(None) => {}
                 Err(failure) => {
-                    // A connection that is given up ends its transaction.
+                    // Dropping the connection rolls back its transaction.
                     session.lose();
                     self.count.failed(matches!(failure, Failure::Unknown(_))).await;
                 }
@@ -45,7 +45,7 @@ impl Queue {
         }
     }
 
-    /// Adds and drops an index and a column of the results until told to stop.
+    /// Adds and drops an index and a column of `results` until the workload stops.
     pub async fn alter(self: Arc<Self>, clients: Arc<Clients>, at: usize) {
         let mut session = clients.session(at);
         let steps = [
@@ -94,7 +94,7 @@ impl Queue {
     }
 }
 
-/// Does one job; `None` if there was none.
+/// Processes one job and returns its id, or `None` if the queue was empty.
 async fn once(session: &mut Session, skips: bool) -> Result<Option<i64>, Failure> {
     let select = match skips {
         true => "SELECT id FROM jobs WHERE status = 0 ORDER BY id LIMIT 1 FOR UPDATE SKIP LOCKED",

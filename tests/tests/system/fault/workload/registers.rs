@@ -1,5 +1,5 @@
-//! Registers: rows through SQL, keys through raw access and keys in transactions. What the clients saw of each must have
-//! been possible one after the other.
+//! Register workload over SQL rows, raw keys and transactional keys. The history of each register must be
+//! linearizable.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,16 +18,16 @@ use super::{Clients, Count, Mistake};
 
 pub const TABLES: [&str; 1] = ["CREATE TABLE test.registers (id BIGINT PRIMARY KEY, v BIGINT NOT NULL)"];
 
-/// Registers of one kind that are in use at a time.
+/// Number of registers in use at a time for each API.
 const WINDOW: usize = 4;
-/// After so many operations another register takes the place of this one: checking takes long with more.
+/// Number of operations after which a register is retired; longer histories are slow to check.
 const OPS_MIN: usize = 90;
-/// And after so many with an unknown outcome.
+/// Number of operations with an unknown outcome after which a register is retired.
 const UNKNOWN_MAX: usize = 8;
-/// Longer than the clients try by themselves.
+/// Longer than the clients' own retry budget.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How a register is reached.
+/// The API through which a register is accessed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Access {
     Sql,
@@ -35,12 +35,12 @@ pub enum Access {
     Txn,
 }
 
-/// An operation that a client wants to do.
+/// An operation to run on a register.
 #[derive(Clone, Copy)]
 enum Wish {
     Write(u64),
     Read,
-    /// Put the second in the place of the first.
+    /// Compare-and-swap from the first value to the second.
     Swap(u64, u64),
 }
 
@@ -50,7 +50,7 @@ struct History {
     unknown: usize,
 }
 
-/// What clients saw, and how they are reached.
+/// Operation histories of all registers, and operation counts per API.
 #[derive(Default)]
 pub struct Registers {
     pub count: Count,
@@ -70,16 +70,16 @@ impl Registers {
         [Access::Sql, Access::Raw, Access::Txn].map(|access| counts.get(&access).copied().unwrap_or(0))
     }
 
-    /// A register that is not full.
+    /// Returns the first register in `slot` that is not retired.
     fn choose(&self, access: Access, slot: usize) -> usize {
         let histories = self.histories.lock();
         let full = |id: &usize| {
             histories.get(&(access, *id)).is_some_and(|h| h.ops.len() >= OPS_MIN || h.unknown >= UNKNOWN_MAX)
         };
-        (slot..).step_by(WINDOW).find(|id| !full(id)).expect("there is no last number")
+        (slot..).step_by(WINDOW).find(|id| !full(id)).expect("the id range is unbounded")
     }
 
-    /// The value that was seen last, so that swaps have a chance.
+    /// Returns the most recently observed value, so that a compare-and-swap is likely to succeed.
     fn latest(&self, key: (Access, usize)) -> u64 {
         let histories = self.histories.lock();
         let seen = |op: &Op| match op.kind {
@@ -96,12 +96,12 @@ impl Registers {
         history.unknown += usize::from(end == NEVER);
     }
 
-    /// Nobody uses the register any more.
+    /// Stops further use of a register.
     fn retire(&self, key: (Access, usize)) {
         self.histories.lock().entry(key).or_default().unknown += UNKNOWN_MAX;
     }
 
-    /// Works until told to stop.
+    /// Runs random operations until the workload stops.
     pub async fn operate(self: Arc<Self>, clients: Arc<Clients>, task: usize, access: Access) {
         let mut rng = StdRng::seed_from_u64(task as u64);
         let session = clients.session(task);
@@ -113,7 +113,7 @@ impl Registers {
             let wish = wish(access, id, task, value, rng.random_range(0..10), || self.latest((access, id)));
             let start = clients.now();
             let done = tokio::time::timeout(OPERATION_TIMEOUT, connection.run(id, wish)).await;
-            match (done.unwrap_or_else(|_| Err(Failure::Unknown("too late".into()))), wish) {
+            match (done.unwrap_or_else(|_| Err(Failure::Unknown("timed out".into()))), wish) {
                 (Ok(kind), _) => {
                     self.record((access, id), kind, start, clients.now());
                     self.count.done();
@@ -136,7 +136,7 @@ impl Registers {
         }
     }
 
-    /// Reads every register once more and looks at all histories.
+    /// Reads every register one last time and checks all histories for linearizability.
     pub async fn check(&self, clients: &Arc<Clients>) -> Vec<String> {
         let keys: Vec<(Access, usize)> = self.histories.lock().keys().copied().collect();
         let mut wrong = vec![];
@@ -151,15 +151,15 @@ impl Registers {
         for ((access, id), history) in self.histories.lock().iter() {
             assert!(history.ops.len() <= OPS_MAX);
             if !is_linearizable(&history.ops) {
-                wrong.push(format!("no register behaves like {id} ({access:?}): {:?}", history.ops));
+                wrong.push(format!("non-linearizable history of register {id} ({access:?}): {:?}", history.ops));
             }
         }
         wrong
     }
 }
 
-/// What to do next. A raw put whose answer is lost is sent again, so that it may happen twice: keys that are put have one
-/// writer, who waits, and those that several write are only swapped.
+/// Chooses the next operation. A raw put is resent if its response is lost, so it may apply twice. Therefore
+/// a raw key is either put by a single, sequential writer or modified only by compare-and-swap.
 fn wish(access: Access, id: usize, task: usize, value: u64, dice: u32, latest: impl FnOnce() -> u64) -> Wish {
     match (access, dice) {
         (Access::Sql, 0..3) | (Access::Txn, 0..5) => Wish::Write(value),
@@ -244,7 +244,7 @@ impl Connection {
                 let swapped = raw.compare_and_swap(key("raw", id), expected, new.to_string(), 0).await;
                 swapped.map(|(swapped, _)| swapped).map_err(maybe_executed)
             }
-            Access::Txn => unreachable!("not asked for"),
+            Access::Txn => unreachable!("transactional registers are never swapped"),
         }
     }
 }
@@ -264,7 +264,7 @@ fn failure(error: Error) -> Failure {
     }
 }
 
-/// Raw access does not say whether a request that failed was executed.
+/// The raw API does not report whether a failed request was executed.
 fn maybe_executed(error: Error) -> Failure {
     Failure::Unknown(error.to_string())
 }

@@ -1,4 +1,4 @@
-//! Courses of events that the soak has met, each by itself.
+//! Regression tests for scenarios that the soak test found.
 
 use std::time::Duration;
 
@@ -10,12 +10,12 @@ use rutile_tests::wait::until_async;
 
 const DEADLOCK: u16 = 1213;
 
-/// Runs a statement aside.
+/// Runs a statement in the background.
 fn aside(mut conn: Conn, statement: &'static str) -> tokio::task::JoinHandle<mysql_async::Result<()>> {
     tokio::spawn(async move { conn.query_drop(statement).await })
 }
 
-/// Waits until so many wait so, as the process list tells.
+/// Waits until the process list shows `count` connections in `state`.
 async fn somebody_waits(conn: &mut Conn, state: &str, count: usize) -> Result<()> {
     let question =
         format!("SELECT COUNT(*) FROM information_schema.processlist WHERE state LIKE '%{state}%'");
@@ -25,7 +25,8 @@ async fn somebody_waits(conn: &mut Conn, state: &str, count: usize) -> Result<()
     .await
 }
 
-/// Two transactions that each hold up a change of the table that the other one wants to write to: one is told to begin again.
+/// Two transactions each block DDL on the table that the other wants to write. One of them gets a deadlock
+/// error.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn transactions_and_changes_do_not_wait_for_each_other() -> Result<()> {
     let mut db = Playground::start()?;
@@ -53,15 +54,15 @@ async fn transactions_and_changes_do_not_wait_for_each_other() -> Result<()> {
             written => written?,
         }
     }
-    ensure!(victims > 0, "nobody was told");
+    ensure!(victims > 0, "no transaction got a deadlock error");
     for change in changes {
-        change.await?.context("a change goes on")?;
+        change.await?.context("a schema change failed")?;
     }
     drop(conn);
     db.stop()
 }
 
-/// However short a pause is, the change goes on afterwards.
+/// A job continues after a pause, however short.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn changes_outlive_pauses_of_any_length() -> Result<()> {
     let mut db = Playground::start()?;
@@ -79,12 +80,12 @@ async fn changes_outlive_pauses_of_any_length() -> Result<()> {
             _ => "ALTER TABLE s.t MODIFY v INT, DROP INDEX v",
         };
         let change = aside(db.connect("").await?, change);
-        // Copying begins anew after each.
+        // Copying restarts after each pause.
         for _ in 0..5 {
             let running = "ADMIN SHOW DDL JOBS WHERE STATE IN ('running', 'paused')";
             let job: Option<mysql_async::Row> = conn.query_first(running).await?;
             let Some(id) = job.and_then(|job| job.get::<u64, _>("JOB_ID")) else { continue };
-            // Refused when it is over or may not be paused any more.
+            // This fails if the job has finished or can no longer be paused.
             conn.query_drop(format!("ADMIN PAUSE DDL JOBS {id}")).await.ok();
             tokio::time::sleep(Duration::from_millis(100 + 70 * round)).await;
             conn.query_drop(format!("ADMIN RESUME DDL JOBS {id}")).await.ok();

@@ -1,4 +1,4 @@
-//! Changes the definitions of tables without end, and interferes with the jobs that do it.
+//! Continuously alters tables, and pauses, resumes and cancels the resulting DDL jobs.
 
 use std::time::Duration;
 
@@ -10,11 +10,11 @@ use rutile_tests::session::Failure;
 use super::client::Client;
 use super::model::{CHILDREN, PARENTS, TABLES};
 
-/// What a table can have and not have.
+/// A schema element that can be added to and removed from a table.
 struct Feature {
-    /// Part of SHOW CREATE TABLE while it has it.
+    /// Text that SHOW CREATE TABLE contains while the table has the feature.
     mark: &'static str,
-    /// Part of SHOW CREATE TABLE that it depends on.
+    /// Text that SHOW CREATE TABLE must contain for the feature to apply.
     needs: &'static str,
     add: &'static str,
     drop: &'static str,
@@ -43,7 +43,7 @@ const COMMON: [Feature; 12] = [
     ),
 ];
 
-/// Of tables that are never divided.
+/// Features for tables that are never partitioned.
 const WHOLE: [Feature; 3] = [
     feature("KEY `u`", "ADD UNIQUE u (u)", "DROP INDEX u"),
     feature("KEY `ud`", "ADD UNIQUE ud (d)", "DROP INDEX ud"),
@@ -60,7 +60,7 @@ const FOREIGN: Feature = feature(
     "DROP FOREIGN KEY f",
 );
 
-/// They stand alone in their statements.
+/// Partition clauses. Each must be the only clause in its statement.
 const PARTITIONS: [Feature; 7] = [
     feature(
         "PARTITION BY",
@@ -93,7 +93,7 @@ const SPLIT: Feature = Feature {
 };
 const EXCHANGE: &str = "EXCHANGE PARTITION extra WITH TABLE aside";
 
-/// Changes one table until the changes are to end.
+/// Alters one table until the DDL phase ends.
 pub async fn change(mut client: Client, table: usize, mut rng: StdRng) {
     let soak = client.soak.clone();
     while soak.changes_go_on() {
@@ -114,13 +114,13 @@ pub async fn change(mut client: Client, table: usize, mut rng: StdRng) {
     }
 }
 
-/// SHOW CREATE TABLE.
+/// Returns the table's SHOW CREATE TABLE output.
 pub async fn definition(client: &mut Client, table: &str) -> Option<String> {
     let shown = client.ask::<(String, String)>(&format!("SHOW CREATE TABLE {table}")).await;
     shown.ok().and_then(|(rows, _)| Some(rows.into_iter().next()?.1))
 }
 
-/// Clauses of an ALTER TABLE, one or two of them.
+/// Chooses one or two clauses for an ALTER TABLE.
 fn choose(shown: &str, table: usize, rng: &mut StdRng) -> String {
     let clause = |feature: &Feature| match (shown.contains(feature.needs), shown.contains(feature.mark)) {
         (false, _) => "",
@@ -146,7 +146,7 @@ fn choose(shown: &str, table: usize, rng: &mut StdRng) -> String {
     chosen.join(", ")
 }
 
-/// Changes a table that was as `shown` a moment ago. Answers whether it is done.
+/// Alters a table whose definition was `shown` a moment ago. Returns whether the ALTER succeeded.
 async fn alter(client: &mut Client, table: &str, shown: &str, clauses: &str) -> bool {
     let soak = client.soak.clone();
     let begun = std::time::Instant::now();
@@ -159,21 +159,22 @@ async fn alter(client: &mut Client, table: &str, shown: &str, clauses: &str) -> 
             soak.note(&format!("{table}: {clauses}: {took:.2} s"));
         }
         Err(Failure::Refused(code, message)) => {
-            soak.count(&format!("change refused with {code}: {verb}"));
+            soak.count(&format!("change rejected with {code}: {verb}"));
             soak.note(&format!("{table}: {clauses}: {took:.2} s: {code}: {message}"));
             let is_promised = match code {
-                // Waited too long, or cancelled.
+                // Timed out or cancelled.
                 1205 | 1317 | 8214 => true,
                 1062 => message.contains(".ud'"),
                 1452 => clauses.contains("FOREIGN KEY"),
-                // Rows that an exchange brought have outlived their partition.
+                // Rows added by an exchange have outlived their partition.
                 1526 if clauses.starts_with("PARTITION BY RANGE") && message.contains("value 150000") => {
                     let _ = client.run(&format!("DELETE FROM {table} WHERE w = -1")).await;
                     true
                 }
-                // What is to be added is there, or what is to be changed is not: a change went on whose client lost its server.
+                // The object already exists or is missing, because an earlier job continued after its client
+                // lost the connection.
                 1060 | 1061 | 1068 | 1091 | 1505..=1520 | 1826 | 3821 | 3822 => true,
-                // The same, if the partitions are others by now than the clauses were chosen for.
+                // Also expected if the partitioning has changed since the clauses were chosen.
                 1480 | 1492 | 1493 | 1735 | 1736 => {
                     definition(client, table).await.is_none_or(|now| now != shown)
                 }
@@ -191,7 +192,7 @@ async fn alter(client: &mut Client, table: &str, shown: &str, clauses: &str) -> 
     done.is_ok()
 }
 
-/// Rows of nobody come in and go out by another table.
+/// Exchanges a partition with another table whose rows belong to no writer.
 async fn exchange(client: &mut Client, table: &str, shown: &str) {
     const ROWS: i64 = 5;
     if !alter(client, table, shown, "TRUNCATE PARTITION extra").await {
@@ -225,7 +226,7 @@ async fn exchange(client: &mut Client, table: &str, shown: &str) {
     }
 }
 
-/// Pauses, resumes and cancels jobs until the changes are to end.
+/// Pauses, resumes and cancels jobs until the DDL phase ends.
 pub async fn interfere(mut client: Client, mut rng: StdRng) {
     let soak = client.soak.clone();
     while soak.changes_go_on() {
@@ -241,7 +242,7 @@ pub async fn interfere(mut client: Client, mut rng: StdRng) {
     }
 }
 
-/// The jobs of a table, or of any, that are not over.
+/// Returns the ids of unfinished jobs on tables whose name matches the LIKE pattern `table`.
 pub async fn running(client: &mut Client, table: &str) -> Vec<u64> {
     let question = format!("ADMIN SHOW DDL JOBS WHERE TABLE_NAME LIKE '{table}'");
     let rows = client.insist::<mysql_async::Row>(&question).await;
@@ -254,12 +255,12 @@ async fn ask(client: &mut Client, verb: &str, job: u64) -> bool {
     let statement = format!("ADMIN {verb} DDL JOBS {job}");
     match client.run(&statement).await {
         Ok(_) => {
-            client.soak.count(&format!("job asked: {verb}"));
+            client.soak.count(&format!("job control: {verb}"));
             client.soak.note(&statement);
             true
         }
         Err(Failure::Refused(code, text)) => {
-            // It is over, or too far, or was not paused.
+            // The job has finished, is too far along, or was not paused.
             if !matches!(code, 8224..=8226 | 8260 | 8261) {
                 client.soak.wrong(format!("{statement}: {code}: {text}"));
             }

@@ -1,4 +1,4 @@
-//! What must be true of the tables while nobody changes their definitions.
+//! Invariants that the tables must satisfy while no DDL is running.
 
 use std::time::{Duration, Instant};
 
@@ -6,10 +6,10 @@ use super::changes::{definition, running};
 use super::client::Client;
 use super::model::{CHILDREN, PARENTS, TABLES};
 
-/// Jobs of dead servers go on at others and end.
+/// Time allowed for all jobs to finish, including those that fail over from dead servers.
 const JOBS_END: Duration = Duration::from_secs(120);
 
-/// Looks at everything as soon as no job runs.
+/// Waits until no job is running, then checks all invariants.
 pub async fn check(client: &mut Client) {
     let soak = client.soak.clone();
     let _quiet = soak.changing.write().await;
@@ -20,7 +20,7 @@ pub async fn check(client: &mut Client) {
             break;
         }
         if begun.elapsed() > JOBS_END {
-            return soak.wrong(format!("jobs {jobs:?} do not end"));
+            return soak.wrong(format!("jobs {jobs:?} did not finish"));
         }
         tokio::time::sleep(Duration::from_millis(200)).await;
     }

@@ -1,4 +1,4 @@
-//! A client that knows which faults excuse a lost connection.
+//! A client that reports a lost connection as a violation unless an injected fault explains it.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -8,7 +8,7 @@ use rutile_tests::session::{Failure, Session};
 
 use super::Soak;
 
-/// Longer than any fault lasts. Who gets no answer in that time never gets one.
+/// Longer than any fault lasts, so a statement that exceeds it is stuck.
 const PATIENCE: Duration = Duration::from_secs(240);
 
 const SLOW: Duration = Duration::from_secs(5);
@@ -16,7 +16,7 @@ const SLOW: Duration = Duration::from_secs(5);
 pub struct Client {
     pub soak: Arc<Soak>,
     session: Session,
-    /// When a server has answered last.
+    /// Time of the last response from any server.
     well: Instant,
 }
 
@@ -26,7 +26,7 @@ impl Client {
         Client { soak: Arc::clone(soak), session, well: Instant::now() }
     }
 
-    /// Leaves its server for another one.
+    /// Switches to another server.
     pub fn go_to(&mut self, server: usize) {
         self.session.go_to(server);
     }
@@ -35,7 +35,8 @@ impl Client {
         self.session.server()
     }
 
-    /// Rows of a statement, and how many it has changed. It is wrong to lose a server that nobody has harmed.
+    /// Runs a statement and returns its rows and affected row count. Losing a server that has no injected
+    /// fault is a violation.
     pub async fn ask<T: FromRow + Send + 'static>(
         &mut self,
         statement: &str,
@@ -45,7 +46,7 @@ impl Client {
         let answer = self.session.run(statement, ()).await;
         let took = begun.elapsed();
         if took > SLOW && !statement.starts_with("ALTER") {
-            self.soak.count(&format!("answers after more than {} s", took.as_secs() / 5 * 5));
+            self.soak.count(&format!("responses after more than {} s", took.as_secs() / 5 * 5));
         }
         let excuse = match &answer {
             Err(Failure::Unknown(text)) if self.session.server() == server => {
@@ -67,12 +68,12 @@ impl Client {
         answer
     }
 
-    /// A statement without rows; answers how many it has changed.
+    /// Runs a statement without a result set and returns its affected row count.
     pub async fn run(&mut self, statement: &str) -> Result<u64, Failure> {
         self.ask::<mysql_async::Row>(statement).await.map(|(_, affected)| affected)
     }
 
-    /// Asks until somebody answers. Refusals are wrong, and give nothing.
+    /// Retries a query until a server responds. A server error is a violation and yields no rows.
     pub async fn insist<T: FromRow + Send + 'static>(&mut self, statement: &str) -> Vec<T> {
         loop {
             match self.ask(statement).await {

@@ -1,4 +1,4 @@
-//! Does harm to SQL servers and stores, and undoes it.
+//! Nemesis: kills and pauses SQL servers and stores, and then recovers them.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -14,11 +14,12 @@ use rutile_tests::process::Process;
 use super::Soak;
 
 const TICK: Duration = Duration::from_millis(100);
-/// A server listens before it has read the catalog, for which it may wait for locks of its former self, and for elections.
+/// Maximum startup time. A server listens before it has loaded the catalog, which may have to wait for its
+/// previous incarnation's locks and for elections.
 const STARTING_MAX: Duration = Duration::from_secs(60);
 const READY: &str = "the SQL server is ready";
 
-/// When the SQL servers were in trouble last.
+/// The most recent fault on each SQL server.
 pub struct Troubles(Mutex<Vec<Trouble>>);
 
 #[derive(Clone, Copy)]
@@ -36,7 +37,7 @@ impl Troubles {
         self.0.lock().unwrap()[server] = trouble;
     }
 
-    /// Whether somebody who was well until then may have lost the server.
+    /// Returns whether a fault explains losing the server for a client whose last response was at `since`.
     pub fn excuse(&self, server: usize, since: Instant) -> bool {
         match self.0.lock().unwrap()[server] {
             Trouble::Now => true,
@@ -51,7 +52,7 @@ enum Victim {
     Store(usize),
 }
 
-/// Somebody who was harmed, and when it ends.
+/// An active fault and the time at which it ends.
 struct Harm {
     victim: Victim,
     is_killed: bool,
@@ -63,7 +64,7 @@ pub struct Nemesis {
     soak: Arc<Soak>,
     rng: StdRng,
     harms: Vec<Harm>,
-    /// SQL servers that have not said yet that they are ready, and how long their logs were before.
+    /// SQL servers that have not logged readiness yet, with the length of their logs before the restart.
     starting: HashMap<usize, usize>,
 }
 
@@ -79,14 +80,14 @@ impl Nemesis {
         }
     }
 
-    /// Until the changes end; answers a cluster that is whole.
+    /// Injects faults until the DDL phase ends. Returns the fully recovered cluster.
     pub fn work(mut self) -> Result<Cluster> {
         let mut next = Instant::now() + Duration::from_secs(3);
         while self.soak.changes_go_on() {
             std::thread::sleep(TICK);
             if Instant::now() >= next {
                 self.strike()?;
-                // Now and then there is a long time in which nothing happens.
+                // Occasionally leave a long quiet period.
                 let ms = if self.rng.random_bool(0.8) { 500..5000 } else { 15_000..25_000 };
                 next = Instant::now() + Duration::from_millis(self.rng.random_range(ms));
             }
@@ -104,7 +105,7 @@ impl Nemesis {
             _ => Victim::Store(self.rng.random_range(0..self.cluster.stores.len())),
         };
         let is_store = |victim| matches!(victim, Victim::Store(_));
-        // One SQL server is always well, and so are two stores.
+        // At least one SQL server and two stores always stay healthy.
         let alike = self.harms.iter().filter(|harm| is_store(harm.victim) == is_store(victim)).count();
         let most = if is_store(victim) { 1 } else { self.cluster.sql.len() - 1 };
         if alike >= most || self.harms.iter().any(|harm| harm.victim == victim) {
@@ -112,7 +113,7 @@ impl Nemesis {
         }
         let is_killed = self.rng.random_bool(0.6);
         let ms = match victim {
-            // Beyond the lease of 6 s.
+            // Longer than the schema lease of 6 s.
             Victim::Sql(_) if !is_killed && self.rng.random_bool(0.5) => self.rng.random_range(7000..15_000),
             _ => self.rng.random_range(100..6000),
         };
@@ -132,7 +133,7 @@ impl Nemesis {
         Ok(())
     }
 
-    /// Ends what is to end until then.
+    /// Recovers from the faults that end by `until`.
     fn heal(&mut self, until: Instant) -> Result<()> {
         let (over, left) =
             std::mem::take(&mut self.harms).into_iter().partition(|harm: &Harm| harm.end <= until);
@@ -154,7 +155,7 @@ impl Nemesis {
         Ok(())
     }
 
-    /// From then on nothing excuses a server.
+    /// Ends the fault window of the servers that have become ready.
     fn see_who_is_ready(&mut self) {
         self.starting.retain(|&at, before| {
             let is_harmed = self.harms.iter().any(|harm| harm.victim == Victim::Sql(at));

@@ -1,8 +1,12 @@
-//! Schema changes without end: three SQL servers and three stores as processes of their own, clients that write, others that change
-//! the same tables, and faults. Nobody loses a row, no index misses one, and clients see only errors that they are promised.
+//! Schema change soak test. Three SQL servers and three stores run as processes, while some clients write,
+//! others alter the same tables, and a nemesis injects faults. No row may be lost, no index may miss a row,
+//! and clients may see only expected errors.
 //!
-//! `SCHEMA_SOAK_SECONDS=3600 SCHEMA_SOAK_SEED=7 cargo test --release --workspace --test system -- schema::soak --nocapture` (20 s unless said).
-//! All choices follow from the seed; when they meet does not.
+//! ```sh
+//! SCHEMA_SOAK_SECONDS=3600 SCHEMA_SOAK_SEED=7 cargo test --release --workspace --test schema_soak -- --nocapture
+//! ```
+//!
+//! The default duration is 180 s. The seed determines all random choices, but not their timing.
 
 mod cases;
 mod changes;
@@ -28,28 +32,29 @@ use rutile_tests::tools::setting;
 use client::Client;
 use faults::{Nemesis, Troubles};
 
-/// Small regions, so that they split meanwhile; logs are short, so that stores that were away need snapshots.
+/// Small regions, so that they split during the test, and short Raft logs, so that restarted stores need
+/// snapshots.
 const RAFT_SETTINGS: &str = "region-size-max = '256KiB'\nregion-split-size = '128KiB'\nsplit-check-diff = '32KiB'\n\
     log-gc-interval = '1s'\nlog-gc-keep = 32\nlog-gc-lag-max = 512\n";
-/// Regions are merged meanwhile, too, above all those of what was dropped.
+/// Lets regions merge during the test, especially those of dropped tables.
 const SCHEDULE_SETTINGS: [(&str, &str); 2] =
     [("split-merge-interval-s", "30"), ("max-merge-region-size-bytes", "65536")];
-/// Garbage is collected meanwhile, although no server lives for long.
+/// Lets GC run during the test, even though no server lives for long.
 const SQL_SETTINGS: &str = "gc_life_time_seconds = 60";
 const SQL_SERVERS: usize = 3;
 const STORES: usize = 3;
 const WRITERS: usize = 6;
 const WRONG_MAX: usize = 5;
-/// How long everybody works between two checks of everything.
+/// Interval between full consistency checks.
 const CHECK_PAUSE: Duration = Duration::from_secs(20);
 
-/// What all tasks share.
+/// State shared by all tasks.
 pub struct Soak {
     seed: u64,
     servers: Vec<SocketAddr>,
     pub troubles: Troubles,
     begun: Instant,
-    /// Held for reading by whoever changes a table, for writing by whoever wants none to be changed.
+    /// Held shared while altering a table, and exclusively to block all DDL.
     pub changing: tokio::sync::RwLock<()>,
     changes_end: AtomicBool,
     writers_end: AtomicBool,
@@ -58,13 +63,13 @@ pub struct Soak {
 }
 
 impl Soak {
-    /// Something happened that must not.
+    /// Records an invariant violation.
     pub fn wrong(&self, what: String) {
-        println!("{:7.2} WRONG: {what}", self.seconds());
+        println!("{:7.2} VIOLATION: {what}", self.seconds());
         self.wrong.lock().unwrap().push(what);
     }
 
-    /// Whether enough is wrong to end: what else is found may follow from it.
+    /// Returns whether there are enough violations to stop. Further ones may only be consequences.
     pub fn is_wrong(&self) -> bool {
         self.wrong.lock().unwrap().len() >= WRONG_MAX
     }
@@ -89,13 +94,13 @@ impl Soak {
         !self.writers_end.load(Ordering::Relaxed) && !self.is_wrong()
     }
 
-    /// Choices of one task.
+    /// Returns the deterministic RNG for one task.
     pub fn random(&self, task: u64) -> StdRng {
         StdRng::seed_from_u64(self.seed.wrapping_mul(1000).wrapping_add(task))
     }
 }
 
-/// Everybody at work, until the time is over or something is wrong.
+/// Runs all tasks until the time is up or the test has failed.
 async fn run(soak: &Arc<Soak>, cluster: Cluster, length: Duration) -> Result<Cluster> {
     let writers: Vec<_> = (0..WRITERS)
         .map(|number| {

@@ -1,24 +1,24 @@
-//! What a writer knows of its rows.
+//! A writer's model of its own rows.
 
 use std::collections::BTreeMap;
 
 use mysql_async::Conn;
 use mysql_async::prelude::Queryable;
 
-/// Parents, children, and a table that is divided now and then.
+/// The parent table, the child table, and a table that is sometimes partitioned.
 pub const TABLES: [&str; 3] = ["parents", "children", "divided"];
 pub const PARENTS: usize = 0;
 pub const CHILDREN: usize = 1;
-/// So many rows of each table can a writer have.
+/// Maximum number of rows per writer in each table.
 pub const ROWS_MAX: [i64; 3] = [40, 1000, 300];
-/// The columns that writers name. Others come and go.
+/// The columns that writers use. Other columns are added and dropped.
 pub const COLUMNS: &str = "id, u, d, n, s, parent";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Row {
-    /// Another one in every row.
+    /// Unique across all rows.
     pub u: i64,
-    /// Seldom the same in two rows.
+    /// Rarely equal in two rows.
     pub d: Option<i64>,
     pub n: i64,
     pub s: String,
@@ -28,7 +28,8 @@ pub struct Row {
 /// A row's table and id.
 pub type Key = (usize, i64);
 
-/// The states that each row may be in: more than one after an unknown outcome. A row that is not there is in the state None.
+/// The possible states of each row. There are several after an unknown outcome. `None` means that the row
+/// does not exist.
 #[derive(Clone, Default)]
 pub struct Model(BTreeMap<Key, Vec<Option<Row>>>);
 
@@ -44,7 +45,7 @@ impl Model {
         };
     }
 
-    /// Each row may be as here or as there.
+    /// Merges in the possible states from `other`.
     pub fn or(&mut self, other: &Model) {
         let keys: Vec<Key> = self.0.keys().chain(other.0.keys()).copied().collect();
         for key in keys {
@@ -56,7 +57,7 @@ impl Model {
         }
     }
 
-    /// A row that cannot be as it was found, and how it should be.
+    /// Returns a row whose actual state the model rules out, with a description of the mismatch.
     pub fn contradiction(&self, table: usize, found: &BTreeMap<i64, Row>) -> Option<(i64, String)> {
         let known = self.0.range((table, i64::MIN)..=(table, i64::MAX)).map(|(key, _)| key.1);
         known.chain(found.keys().copied()).find_map(|id| {

@@ -1,4 +1,4 @@
-//! Writes rows of its own, and knows what they are.
+//! A writer that modifies its own rows and verifies them against a model.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -11,17 +11,17 @@ use super::WRITERS;
 use super::client::Client;
 use super::model::{CHILDREN, COLUMNS, Model, PARENTS, ROWS_MAX, Row, TABLES};
 
-/// Rounds between two looks at all rows.
+/// Number of rounds between full verifications.
 const LOOK_ROUNDS: u32 = 60;
-/// Statements that are kept.
+/// Number of statements retained in the history.
 const DONE_MAX: usize = 1000;
 
-/// A statement and what it does.
+/// A statement and its effect on the rows.
 struct Change {
     text: String,
     table: usize,
     rows: Vec<(i64, Option<Row>)>,
-    /// How many rows it changes, where that is known.
+    /// Expected affected row count, if it is known.
     affected: Option<u64>,
 }
 
@@ -30,11 +30,11 @@ struct Writer {
     client: Client,
     rng: StdRng,
     model: Model,
-    /// Values of `u` so far.
+    /// Number of values of `u` generated so far.
     last: i64,
-    /// A parent of any writer that was there a moment ago.
+    /// Id of a parent row of any writer that existed a moment ago.
     parent: Option<i64>,
-    /// The last statements that were carried out, for whoever finds a row that is not as it should be.
+    /// Recently executed statements, for diagnosing a mismatch.
     done: VecDeque<Done>,
 }
 
@@ -46,7 +46,7 @@ struct Done {
     ids: Vec<i64>,
 }
 
-/// Until the writers are to end.
+/// Runs one writer until writers are stopped.
 pub async fn write(client: Client, number: usize, rng: StdRng) {
     let mut writer = Writer {
         number: number as i64,
@@ -77,7 +77,7 @@ pub async fn write(client: Client, number: usize, rng: StdRng) {
 }
 
 impl Writer {
-    /// A parent that somebody else may take away at once.
+    /// Picks a parent row, which another writer may delete at any time.
     async fn find_parent(&mut self) {
         let least = self.rng.random_range(0..ROWS_MAX[PARENTS] * WRITERS as i64);
         let question = format!("SELECT id FROM parents WHERE id >= {least} ORDER BY id LIMIT 1");
@@ -90,7 +90,7 @@ impl Writer {
         };
     }
 
-    /// Most of the rows that it can have: a table with many rows is changed in other ways than one with few.
+    /// Inserts the initial rows. Large tables are altered with different algorithms than small ones.
     async fn fill(&mut self) {
         const ROWS: i64 = 100;
         for (table, most) in ROWS_MAX.into_iter().enumerate() {
@@ -104,7 +104,7 @@ impl Writer {
         }
     }
 
-    /// A statement that is a transaction of its own.
+    /// Runs an autocommit statement and updates the model.
     async fn alone(&mut self, change: &Change) {
         let done = self.carry_out(change).await;
         let mut after = self.model.clone();
@@ -118,7 +118,7 @@ impl Writer {
         }
     }
 
-    /// One statement or one transaction.
+    /// Runs one statement or one transaction.
     async fn round(&mut self) {
         if self.rng.random_bool(0.6) {
             let change = self.choose(&self.model.clone());
@@ -136,7 +136,7 @@ impl Writer {
         let is_open = self.client.run("BEGIN").await.is_ok();
         for change in &changes {
             if !is_open || self.carry_out(change).await.is_err() {
-                // Fails where there is no connection any more, and nothing to be undone.
+                // This fails if the connection is gone, in which case there is nothing to roll back.
                 self.client.run("ROLLBACK").await.ok();
                 return;
             }
@@ -190,27 +190,27 @@ impl Writer {
         }
     }
 
-    /// What was done to a row lately.
+    /// Returns the recent statements that touched a row.
     fn history(&self, table: usize, id: i64) -> String {
         let done = self.done.iter().filter(|done| done.table == table && done.ids.contains(&id));
         done.map(|done| format!("\n  {:.2} server {}: {}", done.seconds, done.server, done.text)).collect()
     }
 
-    /// Whether clients are promised this failure.
+    /// Counts a failure, and reports a violation if it is unexpected.
     fn judge(&self, text: &str, table: usize, failure: &Failure) {
         let soak = &self.client.soak;
         match failure {
             Failure::Refused(code, message) => {
                 let is_promised = match code {
-                    // A row's lock, a deadlock, another definition of the table, a server that was out of touch.
+                    // Lock wait timeout, deadlock, changed table definition or expired schema lease.
                     1205 | 1213 | 1412 | 8027 | 8028 => true,
-                    // Only `d` has the same value in several rows.
+                    // Only `d` can have duplicate values.
                     1062 => message.contains(".ud'"),
                     1451 => table == PARENTS,
                     1452 => table == CHILDREN,
                     _ => false,
                 };
-                soak.count(&format!("statement refused with {code}"));
+                soak.count(&format!("statement rejected with {code}"));
                 if !is_promised {
                     soak.wrong(format!("server {}: {text}: {code}: {message}", self.client.server()));
                 }
@@ -233,7 +233,7 @@ impl Writer {
         }
     }
 
-    /// The next change of rows as they are then.
+    /// Chooses the next write, given the state of the rows in `model`.
     fn choose(&mut self, model: &Model) -> Change {
         let table = [PARENTS, CHILDREN, CHILDREN, CHILDREN, 2, 2][self.rng.random_range(0..6)];
         let name = TABLES[table];
@@ -260,7 +260,7 @@ impl Writer {
             }
             0..2 => {
                 let rows: Vec<(i64, Row)> = ids.iter().map(|id| (*id, self.new_row(table))).collect();
-                // Whoever has the same value goes, whosever it is.
+                // Leave `d` NULL. A duplicate value would replace another row, possibly another writer's.
                 let rows = rows.into_iter().map(|(id, row)| (id, Row { d: None, ..row })).collect();
                 match self.rng.random_bool(0.5) {
                     true => Self::insert("REPLACE", table, rows, "", self.number),
@@ -324,7 +324,7 @@ impl Writer {
         }
     }
 
-    /// Compares all its rows with what it knows.
+    /// Compares all of the writer's rows with the model.
     async fn look(&mut self) {
         for (table, name) in TABLES.iter().enumerate() {
             let question = format!("SELECT {COLUMNS} FROM {name} WHERE w = {}", self.number);
@@ -346,7 +346,7 @@ impl Writer {
         }
     }
 
-    /// Children whose parents went while no foreign key held them have none from now on.
+    /// Clears the parent of children whose parent was deleted while there was no foreign key.
     async fn adopt_orphans(&mut self, table: usize, found: &BTreeMap<i64, Row>) {
         if table != CHILDREN {
             return;

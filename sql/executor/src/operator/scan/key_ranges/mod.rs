@@ -1,7 +1,8 @@
-//! From access conditions to ranges of keys, with the values of this execution.
+//! Builds key ranges from access conditions and the current parameter values.
 //!
-//! A condition on one key column is a set of intervals of that column's encoded bytes, which order as the values do; sets are
-//! intersected and united as bytes. Points of leading columns become prefixes; the last column's intervals end the keys.
+//! A condition on one key column becomes a set of intervals over the column's memcomparable encoding, and
+//! sets are intersected and unioned as bytes. Points on the leading columns become key prefixes, to which the
+//! last column's intervals are appended.
 
 mod place;
 
@@ -25,7 +26,12 @@ use rutile_error::Result;
 use rutile_planner::plan::physical::TableAccess;
 use rutile_planner::plan::range::{AccessConditions, RangeExpr, RangeOp};
 
-/// The keys of a table's rows that conditions on its handle select; within each partition in order, not overlapping.
+/// Returns the row key ranges that conditions on the handle select. Within each partition they are sorted and
+/// disjoint.
+///
+/// # Errors
+///
+/// Fails if a condition's value cannot be evaluated or encoded.
 pub fn of_table(
     access: &TableAccess,
     conditions: &AccessConditions,
@@ -47,7 +53,11 @@ pub fn of_table(
     in_partitions(access, ranges, (first.zip(parts.into_iter().next()), prefix_len), eval)
 }
 
-/// The keys of an index's entries that conditions select.
+/// Returns the index key ranges that the conditions select.
+///
+/// # Errors
+///
+/// Fails if a condition's value cannot be evaluated or encoded.
 pub fn of_index(
     access: &TableAccess,
     index: &IndexInfo,
@@ -67,8 +77,8 @@ pub fn of_index(
     )
 }
 
-/// The same keys in each partition that is read; where a key's first column says the partition, only there. `prefix_len`: of what all keys
-/// of the table or index begin with.
+/// Repeats the ranges for each partition to read. A range whose first column determines the partition is used
+/// only there. `prefix_len` is the length of the table's or index's key prefix.
 fn in_partitions(
     access: &TableAccess,
     ranges: VecDeque<KeyRange>,
@@ -99,7 +109,12 @@ fn in_partitions(
     Ok(all)
 }
 
-/// The keys that conditions on the leading ones of these columns select, with nothing before them; an empty end is none.
+/// Returns the ranges, without a key prefix, that conditions on the leading columns of `types` select. An
+/// empty end is unbounded.
+///
+/// # Errors
+///
+/// Fails if a condition's value cannot be evaluated or encoded.
 pub fn of_types(
     types: &[FieldType],
     mut conditions: Vec<Vec<RangeExpr>>,
@@ -112,14 +127,18 @@ pub fn of_types(
     ranges(Vec::new(), &parts, &conditions, eval)
 }
 
-/// A part of a key that is no index's.
+/// A full-length, ascending key part that belongs to no index.
 static WHOLE: IndexColumnInfo =
     IndexColumnInfo { column: ColumnId(0), offset: 0, prefix: None, desc: false, multi: false };
 
-/// Neighbouring integers that are taken one by one.
+/// Maximum number of integers that are enumerated from ranges.
 const NEIGHBOURS_MAX: i128 = 32;
 
-/// The values that conditions leave to a column, if they are few.
+/// Returns the values that the conditions allow for a column, if they can be enumerated.
+///
+/// # Errors
+///
+/// Fails if a condition's value cannot be evaluated or encoded.
 pub fn points(ty: &FieldType, conditions: &[RangeExpr], eval: &EvalContext) -> Result<Option<Vec<Datum>>> {
     let part = Part { ty, info: Some(&WHOLE) };
     let mut listed: Option<Vec<Datum>> = None;
@@ -144,7 +163,7 @@ pub fn points(ty: &FieldType, conditions: &[RangeExpr], eval: &EvalContext) -> R
     Ok(Some(kept))
 }
 
-/// The values that one condition allows, if it lists them.
+/// Returns the values that one condition allows, if it lists them.
 fn values_of(condition: &RangeExpr, ty: &FieldType, eval: &EvalContext) -> Result<Option<Vec<Datum>>> {
     let place = |value: &Expr| -> Result<Option<Datum>> { Ok(point_value(value.eval_scalar(eval)?, ty)) };
     Ok(match condition {
@@ -175,7 +194,7 @@ fn values_of(condition: &RangeExpr, ty: &FieldType, eval: &EvalContext) -> Resul
     })
 }
 
-/// The integers in some intervals, if they are few.
+/// Returns the integers in `intervals`, if there are few.
 fn neighbours(intervals: &[Interval], ty: &FieldType) -> Option<Vec<Datum>> {
     let number = |edge: &Edge| match index_key::decode(&mut &edge.bytes[..], &KeyPart::new(ty)) {
         Ok(Some(Datum::Int(value))) => Some(i128::from(value) + i128::from(edge.after)),
@@ -208,7 +227,8 @@ fn index_parts<'a>(table: &'a TableInfo, index: &'a IndexInfo) -> Vec<Part<'a>> 
         .collect()
 }
 
-/// A place between keys: just before all keys that begin with `bytes`, or just after them. Empty bytes begin every key.
+/// A boundary between keys: just before or just after all keys that start with `bytes`. Empty bytes are a
+/// prefix of every key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Edge {
     bytes: Vec<u8>,
@@ -230,7 +250,7 @@ impl Edge {
     fn compare(&self, other: &Edge) -> std::cmp::Ordering {
         let common = self.bytes.len().min(other.bytes.len());
         self.bytes[..common].cmp(&other.bytes[..common]).then_with(|| {
-            // One is a prefix of the other: its two edges enclose whatever begins with it.
+            // One is a prefix of the other, and its two edges enclose all keys that start with it.
             match self.bytes.len().cmp(&other.bytes.len()) {
                 std::cmp::Ordering::Equal => self.after.cmp(&other.after),
                 std::cmp::Ordering::Less if self.after => std::cmp::Ordering::Greater,
@@ -308,7 +328,7 @@ fn ranges(
     Ok(prefixes.iter().map(|prefix| KeyRange::prefix(prefix)).collect())
 }
 
-/// What begins with one of several values of the leading columns.
+/// Returns the prefix ranges for explicit values of the leading columns.
 fn beginnings(prefix: &[u8], parts: &[Part<'_>], keys: &[Vec<Datum>]) -> Result<VecDeque<KeyRange>> {
     let mut found = Vec::with_capacity(keys.len());
     'keys: for key in keys {
@@ -333,7 +353,7 @@ fn key(edge: Edge) -> bytes::Bytes {
 }
 
 impl Part<'_> {
-    /// The value that all keys of a range have, if it is one and the key tells it.
+    /// Returns this column's value if all keys in `range` share it and it can be decoded.
     fn only_value(&self, range: &KeyRange, prefix_len: usize) -> Option<Datum> {
         let key = range.start.get(prefix_len..)?;
         let (value, rest) = match self.info {
@@ -351,7 +371,7 @@ impl Part<'_> {
         (range.end <= behind).then_some(value)
     }
 
-    /// Ascending encoding of a value.
+    /// Encodes a value in ascending order.
     fn encode(&self, value: &Datum) -> Result<Vec<u8>> {
         let mut out = Vec::with_capacity(16);
         match self.info {
@@ -367,7 +387,7 @@ impl Part<'_> {
         Ok(out)
     }
 
-    /// Where the values that are not NULL begin.
+    /// Returns the edge at which the non-NULL values start.
     fn not_null(&self) -> Result<Edge> {
         match self.info {
             Some(_) => Ok(Edge::after(self.encode(&Datum::Null)?)),
@@ -375,7 +395,7 @@ impl Part<'_> {
         }
     }
 
-    /// The intervals that satisfy all conditions; in order, not overlapping.
+    /// Returns the sorted, disjoint intervals that satisfy all conditions.
     fn all_of(&self, conditions: &[RangeExpr], eval: &EvalContext) -> Result<Vec<Interval>> {
         let mut left = vec![Interval { low: Edge::START, high: Edge::END }];
         for condition in conditions {
@@ -422,7 +442,7 @@ impl Part<'_> {
             (Place::Null, _) => return Ok(Vec::new()),
             (Place::Exact(v), RangeOp::Eq | RangeOp::NullEq) => Interval::point(self.encode(&v)?),
             (_, RangeOp::Eq | RangeOp::NullEq) => return Ok(Vec::new()),
-            // What shares the prefix may be on either side.
+            // In a prefix index, values with the same prefix can lie on either side of the bound.
             (Place::Exact(v), RangeOp::Lt) if !cut => {
                 Interval { low: self.not_null()?, high: Edge::before(self.encode(&v)?) }
             }
@@ -446,7 +466,7 @@ impl Part<'_> {
         Ok(if interval.is_empty() { Vec::new() } else { vec![interval] })
     }
 
-    /// What begins with the pattern's literal beginning.
+    /// Returns the interval of values that start with the pattern's literal prefix.
     fn like(&self, pattern: &Expr, escape: Option<char>, eval: &EvalContext) -> Result<Vec<Interval>> {
         let pattern = pattern.eval_scalar(eval)?;
         let all = Interval { low: self.not_null()?, high: Edge::END };
@@ -463,20 +483,22 @@ impl Part<'_> {
         Ok(vec![Interval { low: Edge::before(bytes.clone()), high: Edge::after(bytes) }])
     }
 
-    /// What every value that is not NULL begins with.
+    /// Returns the flag byte with which every non-NULL value starts.
     fn not_null_flag(&self) -> Result<Vec<u8>> {
         let empty = self.encode(&Datum::String(String::new()))?;
         Ok(empty.into_iter().take(1).collect())
     }
 }
 
-/// The memcomparable bytes of a string, without what comes after its last whole byte: what longer strings begin with, too.
+/// Returns the memcomparable encoding of a string without its trailing padding and marker, so that it is a
+/// prefix of the encodings of all longer strings.
 fn open_bytes(key: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(key.len() / 8 * 9 + 8);
     for group in key.chunks(8) {
         out.extend_from_slice(group);
         if group.len() == 8 {
-            // A marker below 0xFF only ends a string exactly here; both must stay inside.
+            // The marker of a full group is 0xFF if more data follows. A final marker is removed below, so
+            // that a string that ends here is included too.
             out.push(0xFF);
         }
     }
@@ -486,7 +508,7 @@ fn open_bytes(key: &[u8]) -> Vec<u8> {
     out
 }
 
-/// What two sets of intervals have in common, each in order and without overlaps.
+/// Intersects two sorted, disjoint sets of intervals.
 fn common(left: &[Interval], right: &[Interval]) -> Vec<Interval> {
     let (mut left, mut right) = (left.iter().peekable(), right.iter().peekable());
     let mut both = Vec::new();
@@ -506,7 +528,7 @@ fn common(left: &[Interval], right: &[Interval]) -> Vec<Interval> {
     both
 }
 
-/// Sorts intervals and joins those that touch; empty ones vanish.
+/// Sorts intervals, merges overlapping ones and drops empty ones.
 fn united(mut intervals: Vec<Interval>) -> Vec<Interval> {
     intervals.retain(|interval| !interval.is_empty());
     intervals.sort_by(|a, b| a.low.compare(&b.low));

@@ -1,19 +1,19 @@
-//! Where a value of any type falls among the values that a column can have.
+//! Locates a value of any type among the values that a key column can hold.
 
 use rutile_expr::types::field_type::Family;
 use rutile_expr::types::{Datum, Decimal, Duration, FieldType, MysqlType, Time};
 
-/// How a value stands to the values a key column can hold.
+/// The position of a value relative to the values that a key column can hold.
 pub(super) enum Place {
     Null,
     Exact(Datum),
-    /// Between this one and the next.
+    /// Between this column value and the next.
     JustAbove(Datum),
     BelowAll,
     AboveAll,
 }
 
-/// A value among those of a type. The optimizer lets only comparable families come here.
+/// Locates a value among those of type `ty`. The optimizer passes only comparable type families.
 pub(super) fn place_of(value: Datum, ty: &FieldType) -> Place {
     match (ty.family(), value) {
         (_, Datum::Null) => Place::Null,
@@ -66,7 +66,7 @@ fn decimal_place(value: Decimal, ty: &FieldType) -> Place {
     let max = Decimal::max(ty.flen, ty.decimals);
     let floor = value.truncate(ty.decimals.into()).rescale(ty.decimals);
     let exact = floor == value;
-    // Truncation goes towards zero: below zero that is up.
+    // Truncation rounds towards zero, which is upwards for negative values.
     let floor = match value.is_negative() && !exact {
         true => floor.sub(&Decimal::from_i128(1, ty.decimals)).unwrap_or(floor),
         false => floor,
@@ -77,7 +77,7 @@ fn decimal_place(value: Decimal, ty: &FieldType) -> Place {
     if max.is_negative() || value.is_negative() { Place::BelowAll } else { Place::AboveAll }
 }
 
-/// The value of one key column for a point get: `None` when no row can have it.
+/// Converts a value for an exact match on a key column, or returns `None` if no row can have it.
 pub fn point_value(value: Datum, ty: &FieldType) -> Option<Datum> {
     match place_of(value, ty) {
         Place::Exact(value) => Some(value),
